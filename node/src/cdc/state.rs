@@ -51,10 +51,10 @@ impl ShardContext {
 /// A shared handle to the state that outlives a pipeline on the same node. An owner on another node
 /// rediscovers all of this state by itself.
 #[derive(Clone)]
-pub(crate) struct CdcState(Arc<Mutex<State>>);
+pub(crate) struct CdcState(Arc<Mutex<CdcStateInner>>);
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct CdcStateInner {
     /// The topics of tables that the stream has changes for, although the catalog may no longer
     /// have those tables. Each topic maps to the table that last needed it.
     pub(super) streamed_topics: BTreeMap<String, TableName>,
@@ -91,7 +91,7 @@ pub(super) struct State {
     log_ends: SharedLogEnds,
 }
 
-impl State {
+impl CdcStateInner {
     /// Records that a table in the stream needs a startup to resolve its topic. Returns `false` if
     /// the last startup was for the same table and topic, and so did not help.
     fn note_unresolved(&mut self, table: &TableName, topic: &str) -> bool {
@@ -118,7 +118,7 @@ impl State {
 
 impl CdcState {
     pub(crate) fn new(log_ends: SharedLogEnds) -> Self {
-        Self(Arc::new(Mutex::new(State { log_ends, ..State::default() })))
+        Self(Arc::new(Mutex::new(CdcStateInner { log_ends, ..CdcStateInner::default() })))
     }
 
     /// Notes the topic that the next startup has to resolve, if `reason` has one, and the topics
@@ -149,7 +149,7 @@ impl CdcState {
         self.lock().log_ends.clone()
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, CdcStateInner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

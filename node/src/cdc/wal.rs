@@ -117,7 +117,8 @@ pub(crate) async fn drop_stale_copies(
             Ok(Some(line)) => {
                 outcomes.push(Ok(line));
                 let mut all_hosts = topology.others.iter_mut().chain([&mut topology.primary]);
-                if let Some(inspected) = all_hosts.find(|inspected| inspected.address == host.address)
+                if let Some(inspected) =
+                    all_hosts.find(|inspected| inspected.address == host.address)
                 {
                     inspected.slot = None;
                 }

@@ -17,10 +17,10 @@ const WARNINGS_MAX: usize = 100;
 
 /// A shared handle to the state of one shard under one epoch.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct CopyState(Arc<Mutex<State>>);
+pub(crate) struct CopyState(Arc<Mutex<CopyStateInner>>);
 
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct CopyStateInner {
     pub(super) blocks: BlockedTopics,
     /// The topics that are not read because the user has paused them or cut them over.
     pub(super) holds: BTreeMap<String, TopicHold>,
@@ -56,7 +56,7 @@ pub(crate) struct State {
     pub(super) truncated_maps: BTreeMap<PartitionKey, OffsetMap>,
 }
 
-impl State {
+impl CopyStateInner {
     /// Notes up to when the previous pipeline has copied its topics, and that the next one reads
     /// `topics` whole.
     pub(super) fn begin_pipeline(&mut self, topics: Vec<String>) {
@@ -124,10 +124,10 @@ impl CopyState {
         let cut_over = cut_over_topics.iter().map(|topic| (topic.clone(), TopicHold::CutOver));
         let blocks = BlockedTopics::new(paused_topics.clone());
         let holds = paused.chain(cut_over).collect();
-        Self(Arc::new(Mutex::new(State { blocks, holds, ..State::default() })))
+        Self(Arc::new(Mutex::new(CopyStateInner { blocks, holds, ..CopyStateInner::default() })))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, CopyStateInner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -135,7 +135,7 @@ impl CopyState {
     /// without the topic or partition that the error names.
     pub(crate) fn confine(&self, fault: &Fault, telemetry: &ShardTelemetry) -> bool {
         let mut is_confined = false;
-        self.update(telemetry, |State { blocks, layout, .. }| {
+        self.update(telemetry, |CopyStateInner { blocks, layout, .. }| {
             is_confined = layout.as_ref().is_some_and(|layout| blocks.confine(fault, layout));
         });
         is_confined
@@ -144,14 +144,18 @@ impl CopyState {
     /// Blocks the topics and partitions that `faults` refer to, so that one restart handles all of
     /// these errors.
     pub(super) fn block_all(&self, faults: &[Fault]) {
-        let State { blocks, layout, .. } = &mut *self.lock();
+        let CopyStateInner { blocks, layout, .. } = &mut *self.lock();
         if let Some(layout) = layout {
             faults.iter().for_each(|fault| blocks.add(fault, layout));
         }
     }
 
     /// Changes the state, then reports its problems and logs those that have begun or ended.
-    pub(super) fn update(&self, telemetry: &ShardTelemetry, change: impl FnOnce(&mut State)) {
+    pub(super) fn update(
+        &self,
+        telemetry: &ShardTelemetry,
+        change: impl FnOnce(&mut CopyStateInner),
+    ) {
         let state = &mut *self.lock();
         change(state);
         let warnings = state.tombstone_warnings.iter().chain(&state.setting_warnings);
