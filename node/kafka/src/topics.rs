@@ -1,7 +1,7 @@
 //! An admin client for topic metadata, configurations, offsets, ACLs and consumer groups.
 
 mod acls;
-mod group_denials;
+mod group_client;
 mod groups;
 mod list;
 mod manage;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use group_denials::GroupDenials;
+use group_client::GroupClient;
 pub use groups::GroupOffset;
 pub use list::BrokerTopics;
 pub use manage::{CreationProgress, TopicOutcomes};
@@ -126,8 +126,7 @@ impl DescribedTopic {
 pub struct KafkaAdmin {
     client: Arc<NativeClient>,
     /// Client for consumer group offsets, created on first use.
-    group_client: Mutex<Option<Arc<NativeClient>>>,
-    group_denials: Mutex<GroupDenials>,
+    group_client: Mutex<Option<Arc<GroupClient>>>,
     settings: KafkaSettings,
     leader_timeout: Duration,
     /// Earlier results of [`Self::describe`], by name.
@@ -145,7 +144,6 @@ impl KafkaAdmin {
         Ok(Self {
             client: settings.client(ClientKind::Producer, &settings.admin())?,
             group_client: Mutex::default(),
-            group_denials: Mutex::default(),
             settings: settings.clone(),
             leader_timeout: offsets::LEADER_TIMEOUT,
             known_topics: BTreeMap::new(),

@@ -156,20 +156,7 @@ impl NativeClient {
         timeout: Duration,
         convert: impl Fn(PartitionListEntry<'_>) -> T,
     ) -> Result<Vec<T>, KafkaError> {
-        let group = c_string(group)?;
-        let partitions = partitions.map_or(std::ptr::null_mut(), PartitionList::ptr);
-        // SAFETY: name and list are live, and copied. A null list selects all partitions.
-        let native =
-            unsafe { sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions) };
-        let destroy = sys::rd_kafka_ListConsumerGroupOffsets_destroy;
-        // SAFETY: the object was just created and has no other owner.
-        let offsets =
-            unsafe { OwnedPointer::or_invalid(native, destroy, "empty consumer group name") }?;
-        let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS;
-        let request = NativeRequest::new(self, operation, COORDINATOR_TIMEOUT);
-        // SAFETY: the function matches the operation.
-        unsafe { request.start(sys::rd_kafka_ListConsumerGroupOffsets, &[offsets]) };
-        let response = request.wait(timeout)?;
+        let response = start_listing_offsets(self, None, group, partitions)?.wait(timeout)?;
 
         let result = sys::rd_kafka_event_ListConsumerGroupOffsets_result;
         // SAFETY: both accessors belong to this request.
@@ -177,6 +164,18 @@ impl NativeClient {
             response.items(result, sys::rd_kafka_ListConsumerGroupOffsets_result_groups)
         }?;
         partition_results(&groups, convert)
+    }
+
+    /// Asks the controller for a group's offsets without looking up the coordinator, and returns
+    /// only the error. The client must have a `group.id`, as for [`Self::group_offsets`].
+    pub(crate) fn ask_controller_for_offsets(
+        &self,
+        group: &str,
+        connect_timeout: Duration,
+        timeout: Duration,
+    ) -> Result<(), KafkaError> {
+        let controller = self.controller(connect_timeout)?;
+        start_listing_offsets(self, Some(controller), group, None)?.wait(timeout).map(drop)
     }
 
     /// Alters a group's committed offsets and returns the result for each partition.
@@ -208,6 +207,33 @@ impl NativeClient {
         }?;
         partition_results(&groups, outcome)
     }
+}
+
+/// Starts a request for a group's committed offsets, in `partitions` or else in all partitions.
+/// The request goes to `broker`, or else to the group's coordinator.
+fn start_listing_offsets<'c>(
+    client: &'c NativeClient,
+    broker: Option<i32>,
+    group: &str,
+    partitions: Option<&PartitionList>,
+) -> Result<NativeRequest<'c>, KafkaError> {
+    let group = c_string(group)?;
+    let partitions = partitions.map_or(std::ptr::null_mut(), PartitionList::ptr);
+    // SAFETY: name and list are live, and copied. A null list selects all partitions.
+    let native = unsafe { sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions) };
+    let destroy = sys::rd_kafka_ListConsumerGroupOffsets_destroy;
+    // SAFETY: the object was just created and has no other owner.
+    let offsets =
+        unsafe { OwnedPointer::or_invalid(native, destroy, "empty consumer group name") }?;
+
+    let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS;
+    let mut request = NativeRequest::new(client, operation, COORDINATOR_TIMEOUT);
+    if let Some(broker) = broker {
+        request.set_broker(broker);
+    }
+    // SAFETY: the function matches the operation.
+    unsafe { request.start(sys::rd_kafka_ListConsumerGroupOffsets, &[offsets]) };
+    Ok(request)
 }
 
 fn membership(group: GroupListingRef<'_>) -> GroupMembership {

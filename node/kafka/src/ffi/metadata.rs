@@ -113,6 +113,21 @@ impl NativeClient {
             .is_ok_and(|topics| topics.is_empty())
     }
 
+    /// Returns the ID of the controller in the last Metadata response, after requesting one if
+    /// there is none. Under KRaft, that is a random broker.
+    pub(super) fn controller(&self, timeout: Duration) -> Result<i32, KafkaError> {
+        if self.known_controller().is_none() {
+            self.metadata(MetadataScope::Known, timeout)?;
+        }
+        self.known_controller().ok_or_else(|| code_error(Resp::RD_KAFKA_RESP_ERR_NOT_CONTROLLER))
+    }
+
+    fn known_controller(&self) -> Option<i32> {
+        // SAFETY: the handle is live.
+        let id = unsafe { sys::rd_kafka_controllerid(self.ptr(), 0) };
+        (id >= 0).then_some(id)
+    }
+
     /// Returns the cluster ID and each broker's advertised `host:port`.
     ///
     /// This avoids DescribeCluster because librdkafka crashes on the response of a newly started

@@ -92,6 +92,14 @@ impl<'c> NativeRequest<'c> {
         }
     }
 
+    /// Sends the request to this broker instead of the controller or a coordinator.
+    pub(super) fn set_broker(&mut self, broker: i32) {
+        // SAFETY: the options are live; no error text is written to a null buffer.
+        unsafe {
+            sys::rd_kafka_AdminOptions_set_broker(self.options.ptr(), broker, ptr::null_mut(), 0);
+        }
+    }
+
     pub(super) fn set_isolation(&mut self, isolation: IsolationLevel) -> Result<(), KafkaError> {
         use sys::rd_kafka_IsolationLevel_t as Level;
         let level = match isolation {

@@ -9,7 +9,7 @@ use tidewire_copy::facts::AclOperation;
 use tidewire_copy::{GroupMembership, PartitionKey};
 use tidewire_shared::{Fault, FaultKind};
 
-use super::KafkaAdmin;
+use super::{GroupClient, KafkaAdmin};
 use crate::config::AclTarget;
 use crate::fault::KafkaError;
 use crate::ffi::{ClassicGroupState, ClientKind, NativeClient, PartitionList, PartitionListEntry};
@@ -173,37 +173,35 @@ impl KafkaAdmin {
         request: impl Fn(&NativeClient, Duration) -> Result<T, KafkaError>,
     ) -> Result<T, Fault> {
         let cached = || self.group_client.lock().unwrap_or_else(PoisonError::into_inner);
-        let denials = || self.group_denials.lock().unwrap_or_else(PoisonError::into_inner);
-        if denials().is_paused(group, operation, Instant::now()) {
-            return Err(self.group_denial(group, operation));
-        }
-
-        let mut remaining = timeout;
+        let deadline = Instant::now() + timeout;
         let mut limit = FIRST_ATTEMPT_TIMEOUT;
         loop {
             let client = match &mut *cached() {
                 Some(client) => Arc::clone(client),
-                none => Arc::clone(none.insert(
-                    self.settings.client(ClientKind::Consumer, &self.settings.group_admin())?,
-                )),
+                none => {
+                    let properties = self.settings.group_admin();
+                    let native = self.settings.client(ClientKind::Consumer, &properties)?;
+                    Arc::clone(none.insert(Arc::new(GroupClient::new(native))))
+                }
             };
 
-            let error = match request(&client, limit.min(remaining)) {
+            let attempt_deadline = deadline.min(Instant::now() + limit);
+            let remaining = || attempt_deadline.saturating_duration_since(Instant::now());
+            if client.is_denied(group, remaining()) {
+                return Err(self.group_denial(group, operation));
+            }
+            let error = match request(&client.native, remaining()) {
                 Ok(response) => {
-                    denials().clear(group, operation);
+                    client.note_permitted(group);
                     return Ok(response);
                 }
                 Err(error) => error,
             };
-            if error.code == Code::GroupAuthorizationFailed {
-                denials().record(group, operation, Instant::now());
-            }
 
             // Discard the client, unless another thread has already replaced it.
             cached().take_if(|cached_client| Arc::ptr_eq(cached_client, &client));
-            remaining = remaining.saturating_sub(limit);
             limit = 2 * limit;
-            if error.code != Code::OperationTimedOut || remaining.is_zero() {
+            if error.code != Code::OperationTimedOut || attempt_deadline == deadline {
                 return Err(self.group_fault(group, operation, &error));
             }
         }
