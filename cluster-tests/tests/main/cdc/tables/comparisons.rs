@@ -175,6 +175,7 @@ fn warning_of_a_reloaded_table_of_over_a_million_rows_ends() {
     let builder = CdcTask::named("compared-million").kafka(&Broker::lease()).with(KEYS);
     let mut task = builder
         .with("objects.0: {tables: ['public.*'], operations: [insert, update, delete, truncate]}")
+        .with("snapshot.onDrift: warn")
         .start();
     task.insert(0..=0);
     task.catch_up();
