@@ -20,7 +20,7 @@ use tidewire_readback::rehearsal::{
 };
 use tidewire_shared::documents::spec::{TopicRule, try_any};
 use tidewire_shared::documents::topic_name::REHEARSAL_PREFIX;
-use tidewire_shared::{Fault, FaultKind, Remedy, TaskSpec};
+use tidewire_shared::{Fault, FaultKind, Remedy, TaskSpec, whole_millis};
 use tokio::sync::Semaphore;
 
 use super::readers::ReaderLimit;
@@ -51,7 +51,7 @@ pub(super) async fn run(order: Compare) -> Result<pb::CompareTaskResponse, Fault
         .run(move || {
             let spec = parse(order.spec)?;
             let rules = parse_rules(order.topics)?;
-            Comparison::new(&spec, &rules)?.run(order.period_ms)
+            Comparison::new(&spec, &rules)?.run(Duration::from_millis(order.period_ms))
         })
         .await
 }
@@ -161,8 +161,8 @@ impl<'a> Comparison<'a> {
         Ok(all.partition::<Vec<_>, _>(|range| !range.topic.starts_with(REHEARSAL_PREFIX)).into())
     }
 
-    fn run(mut self, period_ms: u64) -> Result<pb::CompareTaskResponse, Fault> {
-        let period_ms = self.limit_to(period_ms)?;
+    fn run(mut self, period: Duration) -> Result<pb::CompareTaskResponse, Fault> {
+        let period_ms = whole_millis(self.limit_to(period)?);
         std::thread::sleep(SETTLE_TIME);
         let now = wall_now();
         let later = self.partitions()?;
@@ -204,12 +204,12 @@ impl<'a> Comparison<'a> {
         Ok(response)
     }
 
-    /// Limits each partition's range to the last `period_ms`. Halves the period until neither side
+    /// Limits each partition's range to the last `period`. Halves the period until neither side
     /// has more than `OFFSETS_MAX` offsets, and returns the resulting period.
-    fn limit_to(&mut self, mut period_ms: u64) -> Result<u64, Fault> {
+    fn limit_to(&mut self, mut period: Duration) -> Result<Duration, Fault> {
         let now = wall_now();
-        while period_ms > 0 {
-            let since = (now - Duration::from_millis(period_ms)).as_millis();
+        while period >= Duration::from_millis(1) {
+            let since = (now - period).as_millis();
             let mut is_small = true;
             for side in &mut self.sides {
                 let times: Vec<_> =
@@ -223,9 +223,9 @@ impl<'a> Comparison<'a> {
                 is_small &= offsets <= OFFSETS_MAX;
             }
             if is_small {
-                return Ok(period_ms);
+                return Ok(period);
             }
-            period_ms /= 2;
+            period /= 2;
         }
         let message =
             format!("have more than {OFFSETS_MAX} records after a timestamp in the future");

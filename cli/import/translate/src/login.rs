@@ -155,7 +155,9 @@ impl Module<'_, '_> {
         // `kafka-serverless` in place of `kafka`.
         let mut labels =
             brokers.split('.').skip_while(|label| !["kafka", "kafka-serverless"].contains(label));
-        if let Some(region) = labels.nth(1).filter(|_| brokers.contains(".amazonaws.com")) {
+        if brokers.contains(".amazonaws.com")
+            && let Some(region) = labels.nth(1)
+        {
             self.set("awsIam.region", region.into());
         } else {
             let has_region = self.copy(&["awsStsRegion"], "awsIam.region");

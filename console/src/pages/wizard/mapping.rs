@@ -233,7 +233,7 @@ pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageRe
         let field = topic_field(draft, index);
         let topic = document.text(&field.path);
         // A topic can be reported as missing only if the list of topics is complete, and its name
-        // has no placeholder.
+        // has no variable such as `{table}`.
         let is_checkable = target.as_ref().is_some_and(|discovery| !discovery.truncated)
             && !topic.is_empty()
             && !topic.contains('{');

@@ -137,7 +137,7 @@ impl KafkaAdmin {
     ) -> Result<Vec<GroupOffset>, Fault> {
         let mut list = PartitionList::with_capacity(partitions.len());
         for (topic, partition) in partitions {
-            // The request names only partitions, so the offset is a placeholder.
+            // The request names only partitions, so the offset is ignored.
             list.push(topic, partition.cast_signed(), -1, None)
                 .map_err(|error| self.fault(&error))?;
         }
