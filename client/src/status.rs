@@ -412,7 +412,7 @@ mod tests {
 
     /// Each comment says where the server defines the names below it.
     #[test]
-    fn every_name_that_the_server_sends_is_parsed() {
+    fn every_variant_parses_from_the_name_that_the_server_sends() {
         // TaskSpec::kind
         assert_parsed(&[
             ("postgres_to_kafka", ReportedTaskKind::PostgresToKafka),

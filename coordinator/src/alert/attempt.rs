@@ -109,7 +109,7 @@ impl ChannelSecrets {
     }
 
     /// Returns the strings to redact: each secret, the part of the URL after the host, and each
-    /// component of that part.
+    /// component of that part that has at least [`MIN_REDACTED_BYTES`].
     fn sensitive_strings(&self) -> Vec<&str> {
         let url = self.url.as_ref().map_or("", |url| url.expose());
         let after_host = tidewire_shared::documents::channel::origin(url)

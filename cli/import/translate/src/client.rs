@@ -122,7 +122,8 @@ fn producer(translation: &mut ConnectorTranslation<'_>, prefix: &str) {
         );
     }
     compression(translation, prefix);
-    // A task's limit is 1 MiB by default, and at most 256 MiB. Only ever raise the default.
+    // Keep the producer's limit if it exceeds 1 MiB, the default of an imported CDC task. No task
+    // accepts more than 256 MiB.
     let size = translation.number::<u64>(&key("max.request.size")).filter(|size| *size > 1 << 20);
     translation.set(
         "limits.recordBytes",

@@ -166,16 +166,16 @@ impl NativeClient {
         partition_results(&groups, convert)
     }
 
-    /// Asks the controller for a group's offsets without looking up the coordinator, and returns
-    /// only the error. The client must have a `group.id`, as for [`Self::group_offsets`].
-    pub(crate) fn ask_controller_for_offsets(
+    /// Asks `broker` for a group's offsets without looking up the coordinator, and returns only the
+    /// error. The client must have a `group.id`, as for [`Self::group_offsets`], but remains usable
+    /// after an error.
+    pub(crate) fn ask_broker_for_offsets(
         &self,
+        broker: i32,
         group: &str,
-        connect_timeout: Duration,
         timeout: Duration,
     ) -> Result<(), KafkaError> {
-        let controller = self.controller(connect_timeout)?;
-        start_listing_offsets(self, Some(controller), group, None)?.wait(timeout).map(drop)
+        start_listing_offsets(self, Some(broker), group, None)?.wait(timeout).map(drop)
     }
 
     /// Alters a group's committed offsets and returns the result for each partition.

@@ -115,7 +115,7 @@ impl NativeClient {
 
     /// Returns the ID of the controller in the last Metadata response, after requesting one if
     /// there is none. Under KRaft, that is a random broker.
-    pub(super) fn controller(&self, timeout: Duration) -> Result<i32, KafkaError> {
+    pub(crate) fn controller(&self, timeout: Duration) -> Result<i32, KafkaError> {
         if self.known_controller().is_none() {
             self.metadata(MetadataScope::Known, timeout)?;
         }

@@ -159,8 +159,9 @@ impl KafkaAdmin {
     /// Sends a request that needs the ACL `operation` to a group's coordinator.
     ///
     /// The client has a `group.id`: when the coordinator of a queried group moves, librdkafka 2.12
-    /// looks up the client's own group and crashes if there is none. The client is reused only
-    /// after a success, because it would keep retrying a request that has timed out or was denied.
+    /// looks up the client's own group and crashes if there is none. The client is replaced
+    /// after `request` has failed, because it would keep retrying a request that has timed out or
+    /// was denied.
     ///
     /// librdkafka stops looking for a coordinator after a few refusals, and then never completes
     /// the request. That happens while a cluster creates `__consumer_offsets`, so the request is
@@ -186,11 +187,11 @@ impl KafkaAdmin {
             };
 
             let attempt_deadline = deadline.min(Instant::now() + limit);
-            let remaining = || attempt_deadline.saturating_duration_since(Instant::now());
-            if client.is_denied(group, remaining()) {
+            if client.is_denied(group, attempt_deadline) {
                 return Err(self.group_denial(group, operation));
             }
-            let error = match request(&client.native, remaining()) {
+            let remaining = attempt_deadline.saturating_duration_since(Instant::now());
+            let error = match request(&client.native, remaining) {
                 Ok(response) => {
                     client.note_permitted(group);
                     return Ok(response);

@@ -53,8 +53,8 @@ impl CutoverStep {
 }
 
 impl CutoverSituation<'_> {
-    /// Returns the first step that is not complete. `--force` skips the obstacles and the waits,
-    /// and a dry run changes no hold.
+    /// Returns the first step that is not complete. `--force` skips the obstacles, and every wait
+    /// except the one for the topics to stop. A dry run changes no hold.
     pub(super) fn step(&self) -> CutoverStep {
         let is_forced = self.request.force;
         let topics = self.remaining_topics(|_| true);
