@@ -17,6 +17,7 @@ use tidewire_shared::{
 
 mod position;
 pub(super) mod problems;
+mod summary;
 pub(crate) mod tables;
 mod topics;
 pub(crate) mod verdicts;
@@ -39,6 +40,14 @@ pub(crate) struct TaskView {
     id: String,
     kind: String,
     display_name: String,
+    /// `None` if the status has no spec, like `target`.
+    #[serde(skip)]
+    source: Option<String>,
+    #[serde(skip)]
+    target: Option<String>,
+    /// Undelivered WAL bytes, or source offsets of a copy. `None` if unknown.
+    #[serde(skip)]
+    lag: Option<u64>,
     phase: String,
     health: String,
     desired: String,
@@ -228,6 +237,9 @@ impl TryFrom<pb::Task> for TaskView {
         let alerts = task.alerts.iter().cloned().map(AlertView::try_from);
 
         Ok(Self {
+            source: spec.as_ref().map(TaskSpec::describe_source),
+            target: spec.as_ref().map(TaskSpec::describe_target),
+            lag: task.lag,
             delay_ms: delay_ms(&task),
             wal_retained_bytes: retained,
             wal: WalView::new(&budget, retained, task.wal_stale),
@@ -335,7 +347,7 @@ fn task_rows(
     wide: bool,
     describe: fn(&TaskProblems) -> Option<String>,
 ) -> String {
-    TextTable::of(tasks)
+    let table = TextTable::of(tasks)
         .column("NAME", |task| &task.name)
         .column("PHASE", |task| &task.phase)
         .column("NODE", |task| {
@@ -359,35 +371,62 @@ fn task_rows(
         .column_if(wide, "DURABLE", TaskView::progress)
         .column_if(wide, "WAL KEPT", TaskView::wal_retained)
         .column_if(wide, "CREATED", |task| task.created_at.as_deref().unwrap_or_default())
+        .column_if(wide, "SOURCE", |task| or_dash(task.source.as_ref()))
+        .column_if(wide, "TARGET", |task| or_dash(task.target.as_ref()))
         .column_if(tasks.iter().any(|task| !task.display_name.is_empty()), "DISPLAY NAME", |task| {
             &task.display_name
         })
-        .column_if(tasks.iter().any(|task| !task.problems.entries.is_empty()), "PROBLEMS", |task| {
-            or_dash(describe(&task.problems))
-        })
-        .render_or("no tasks")
+        .column_if(
+            tasks.iter().any(|task| !task.problems.entries.is_empty()),
+            "PROBLEMS",
+            |task| or_dash(describe(&task.problems)),
+        );
+    // Wide output has too many columns to wrap them readably.
+    if wide && !tasks.is_empty() { table.render_unwrapped() } else { table.render_or("no tasks") }
+}
+
+/// Renders a task for `task get`. Wide output also has the details.
+pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
+    if wide { task_details(task, wide) } else { task_overview(task, wide) }
+}
+
+/// Renders a task's overview, followed by its shards and by facts that need no action.
+pub(crate) fn task_details(task: &TaskView, wide: bool) -> String {
+    let mut paragraphs = vec![task_overview(task, wide)];
+    if task.shards.len() > 1 {
+        paragraphs.push(shard_table(&task.shards));
+    }
+    paragraphs.extend(task.file.iter().map(|file| format!("file: {}", file.location)));
+
+    let paths: BTreeSet<_> = task.shards.iter().filter_map(|shard| shard.data_path).collect();
+    if !paths.is_empty() {
+        paragraphs.push(format!("data path: {}", joined(paths)));
+    }
+    if let Some(failover) = task.current_failover()
+        && !task.has_unlisted_problems(failover)
+    {
+        paragraphs.push(failover_line(failover));
+    }
+    paragraphs.join("\n\n")
 }
 
 /// Renders a task's state, any pending or rejected revision, and its precheck.
-pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
+fn task_overview(task: &TaskView, wide: bool) -> String {
     let mut text = state_table(task, wide);
-    if let Some(file) = &task.file {
-        text.push_str(&format!("\n\nfile: {}", file.location));
-    }
     if let Some(step) = task.shards.iter().find_map(|shard| shard.startup_step.as_ref()) {
         text.push_str(&format!("\n\nstarting: {step}"));
     }
-    let paths: BTreeSet<_> = task.shards.iter().filter_map(|shard| shard.data_path).collect();
-    if !paths.is_empty() {
-        text.push_str(&format!("\n\ndata path: {}", joined(paths)));
-    }
     if task.shards.iter().any(|shard| shard.reads_by_sql) {
-        text.push_str("\ncatch-up: reading the backlog by SQL from a temporary copy of the slot");
+        text.push_str("\n\ncatch-up: reading the backlog by SQL from a temporary copy of the slot");
     }
-    if let Some(failover) = &task.source_failover
-        && task.is(Phase::Synchronizing)
+    if let Some(failover) = task.current_failover()
+        && task.has_unlisted_problems(failover)
     {
-        text.push_str(&format!("\n\n{}", failover_lines(failover, task.problem_count.is_some())));
+        text.push_str(&format!("\n\n{}", failover_line(failover)));
+        for Fault { object, message, remedy, .. } in &failover.problems {
+            let problem = super::why_and_do(&format!("{object} {message}"), remedy);
+            text.push_str(&format!("\n{problem}"));
+        }
     }
     if let Some(ModificationView { revision, refused }) = &task.modification {
         text.push_str(&match refused {
@@ -410,18 +449,15 @@ pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
     text
 }
 
-/// Renders a task's summary row, followed by its problems, tables, shards and retries.
+/// Renders a task's row and its summary, followed by its problems, tables and retries.
 pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     let mut paragraphs = vec![task_rows(std::slice::from_ref(task), wide, problems::summary)];
+    paragraphs.push(summary::paragraph(task));
     paragraphs.extend(problems::paragraphs(&task.problems.entries, &task.name, wide));
 
     paragraphs.extend(task.tables.iter().flat_map(|views| tables::paragraphs(views, &task.name)));
-    paragraphs.extend(verdicts::summary(task));
     paragraphs
         .extend(task.held_topics.iter().flat_map(|held| topics::render_held(held, &task.name)));
-    if task.shards.len() > 1 {
-        paragraphs.push(shard_table(&task.shards));
-    }
 
     paragraphs
         .extend(task.shards.iter().filter_map(|shard| Some(shard.retry.as_ref()?.line(&shard.id))));
@@ -430,18 +466,8 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     paragraphs.join("\n\n")
 }
 
-/// Says whether the task survives a failover of its source. Adds the reasons, unless the list of
-/// problems already has them.
-fn failover_lines(failover: &SourceFailover, has_problem_list: bool) -> String {
-    let mut text = format!("survives a failover of the source: {}", failover.survives);
-    if has_problem_list && failover.survives == Survival::No {
-        return text;
-    }
-
-    for Fault { object, message, remedy, .. } in &failover.problems {
-        text.push_str(&format!("\n{}", super::why_and_do(&format!("{object} {message}"), remedy)));
-    }
-    text
+fn failover_line(failover: &SourceFailover) -> String {
+    format!("survives a failover of the source: {}", failover.survives)
 }
 
 /// Renders one row per shard.
@@ -480,6 +506,18 @@ impl TaskView {
 
     fn is(&self, phase: Phase) -> bool {
         self.phase.parse::<Phase>() == Ok(phase)
+    }
+
+    /// Returns whether the task would survive a failover of its source, while it synchronizes.
+    fn current_failover(&self) -> Option<&SourceFailover> {
+        if self.is(Phase::Synchronizing) { self.source_failover.as_ref() } else { None }
+    }
+
+    /// Whether `failover` has problems that the task's list lacks. That list has only the reasons
+    /// for `no`, and a leader before 0.6.0 sends no list.
+    fn has_unlisted_problems(&self, failover: &SourceFailover) -> bool {
+        let are_listed = self.problem_count.is_some() && failover.survives == Survival::No;
+        !failover.problems.is_empty() && !are_listed
     }
 
     /// Returns the durable LSN of a CDC task, or the total lag of a copy task.

@@ -188,6 +188,11 @@ pub(super) fn paragraphs(tables: &[TableStatusView], task: &str) -> Vec<String> 
     paragraphs
 }
 
+/// Counts the snapshots that are queued or running.
+pub(super) fn count_snapshots(task: &TaskView) -> usize {
+    task.tables.iter().flatten().filter(|table| table.snapshot.is_some()).count()
+}
+
 /// Counts the tables, such as `tables: 1 waiting, 7 streaming`.
 fn count_states(tables: &[TableStatusView]) -> String {
     let mut counts = Vec::new();

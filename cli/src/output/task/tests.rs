@@ -118,6 +118,53 @@ fn table_shows_node_and_delay() {
 }
 
 #[test]
+fn task_without_problems_shows_its_endpoints_progress_and_verdict() {
+    let verdict = tidewire_shared::TopicVerdict::new(
+        tidewire_shared::VerdictKind::Matched,
+        1_767_225_600_000,
+        "9 rows",
+    );
+    let orders = wire::TableReport {
+        verdict: Some(verdict.into()),
+        ..table("public.orders", wire::TableState::Streaming)
+    };
+    let mut task = pb::Task { health: "healthy".into(), ..with_tables(vec![orders]) };
+    task.shards[0].report.as_mut().expect("a report").set_data_path(wire::DataPath::Batch);
+    let view = TaskView::try_from(task).expect("a task");
+
+    let text = task_table(&view, false);
+    let expected = [
+        "",
+        "source:   db1:5432/shop",
+        "target:   kafka1:9092",
+        "progress: caught up",
+        "verdict:  matched 1; last compared at 2026-01-01T00:00:00.000Z",
+    ];
+    assert_eq!(text.lines().skip(2).collect::<Vec<_>>(), expected);
+
+    let details = "data path: batch\n\nsurvives a failover of the source: unknown";
+    assert_eq!(task_details(&view, false), format!("{text}\n\n{details}"));
+    let list = task_list(&[view], true);
+    assert!(list.contains("db1:5432/shop  kafka1:9092"), "{list}");
+}
+
+#[test]
+fn progress_is_what_is_left_to_deliver_or_unknown() {
+    let copy = pb::Task { kind: "kafka_to_kafka".into(), ..synchronizing() };
+    for (mut task, lag, expected) in [
+        (synchronizing(), None, "unknown"),
+        (synchronizing(), Some(2_048), "2.0KiB of WAL to deliver"),
+        (degraded(), Some(0), "1 snapshot and 0B of WAL to deliver"),
+        (copy, Some(3), "3 offsets to deliver"),
+    ] {
+        task.lag = lag;
+        task.shards[0].report.as_mut().expect("a report").caught_up = false;
+        let text = task_table(&TaskView::try_from(task).expect("a task"), false);
+        assert!(text.contains(&format!("\nprogress: {expected}\n")), "{text}");
+    }
+}
+
+#[test]
 fn shows_dead_letters_and_restamped_records() {
     let mut task = synchronizing();
     let counters = task.shards[0].report.as_mut().and_then(|report| report.counters.as_mut());
@@ -214,7 +261,7 @@ fn a_copy_shows_offsets_and_lag_instead_of_log_positions() {
     assert!(wide.contains("lag 6") && !wide.contains("0B"), "{wide}");
     task.shards.iter_mut().for_each(|shard| shard.report = None);
     let paused = TaskView::try_from(task).expect("a task");
-    let text = task_table(&paused, false);
+    let text = task_details(&paused, false);
     let shard =
         text.lines().find(|line| line.starts_with(" orders/1") || line.starts_with("orders/1"));
     let cells: Vec<_> = shard.expect("a shard").split_whitespace().collect();
@@ -273,6 +320,11 @@ fn text_shows_only_tables_that_are_not_simply_streaming() {
          NAME    PHASE          NODE    DELAY  RECORDS  RECORDS/S  HEALTH    PROBLEMS
          orders  Synchronizing  node-2  12ms   9        5012       degraded  partly blocked, and 1 more
 
+        source:   db1:5432/shop
+        target:   kafka1:9092
+        progress: caught up
+        verdict:  not reported
+
         partly blocked: table public.backup
           why: belongs to another role
           do:  change its owner
@@ -289,7 +341,7 @@ fn text_shows_only_tables_that_are_not_simply_streaming() {
     let streaming = with_tables(vec![table("public.orders", wire::TableState::Streaming)]);
     assert_eq!(
         state_table(&TaskView::try_from(streaming).expect("a task"), false).lines().count(),
-        2
+        7
     );
 }
 
@@ -298,7 +350,7 @@ fn text_is_bounded_and_json_lists_all_tables() {
     let tables = (0..500).map(|n| table(&format!("public.t{n}"), wire::TableState::Waiting));
     let view = TaskView::try_from(with_tables(tables.collect())).expect("a task");
     let text = state_table(&view, false);
-    assert!(text.lines().count() < 20 && text.contains("tables: 500 waiting\n"), "{text}");
+    assert!(text.lines().count() < 25 && text.contains("tables: 500 waiting\n"), "{text}");
     assert!(text.ends_with("and 490 more; see `tidewire task get orders -o json`"), "{text}");
     let json = serde_json::to_value(&view).expect("json");
     assert_eq!(json["tables"].as_array().map(Vec::len), Some(500));
@@ -336,7 +388,8 @@ fn failover_verdict_has_its_fix_and_is_unknown_without_a_live_owner() {
         text(task.clone())
             .ends_with("source: no\n  why: standby db2:5432 has no slot\n  do:  copy it")
     );
-    assert!(text(pb::Task { wal_stale: true, ..task }).ends_with("source: unknown"));
+    let stale = TaskView::try_from(pb::Task { wal_stale: true, ..task }).expect("a task");
+    assert!(task_details(&stale, false).ends_with("source: unknown"));
 }
 
 #[test]

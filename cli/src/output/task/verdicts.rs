@@ -53,13 +53,16 @@ impl TaskView {
     }
 }
 
-/// Counts the verdicts, such as `verdicts: matched 7, differs 1`. Returns `None` before the first
-/// comparison.
-pub(super) fn summary(task: &TaskView) -> Option<String> {
+/// Counts the verdicts, such as `matched 7, differs 1`, and gives the time of the last comparison.
+pub(super) fn summary(task: &TaskView) -> String {
     let verdicts = task.all_verdicts();
-    if verdicts.iter().all(|(_, verdict)| verdict.at.is_none()) {
-        return None;
+    // The verdicts on tables are known only while a node runs the task.
+    if verdicts.is_empty() && !task.is_copy() {
+        return "not reported".to_owned();
     }
+    let Some(last) = verdicts.iter().filter_map(|(_, verdict)| verdict.at.clone()).max() else {
+        return "not compared".to_owned();
+    };
 
     let mut counts = BTreeMap::<_, usize>::new();
     for (_, verdict) in verdicts {
@@ -67,7 +70,7 @@ pub(super) fn summary(task: &TaskView) -> Option<String> {
     }
     let counts: Vec<_> =
         counts.iter().map(|((_, label), count)| format!("{label} {count}")).collect();
-    Some(format!("verdicts: {}", counts.join(", ")))
+    format!("{}; last compared at {last}", counts.join(", "))
 }
 
 /// Renders every verdict. Returns `None` if the task has none.

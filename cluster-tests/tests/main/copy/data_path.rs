@@ -43,7 +43,7 @@ fn large_batches_keep_their_bytes_and_others_are_merged_or_split() {
     let task = (cluster(), name);
     task.catch_up();
     wait_for_path(&task, "batch");
-    assert_mentions(&task.exits("get", 0, &[]).stdout, &["data path: batch"]);
+    assert_mentions(&task.run("describe"), &["data path: batch"]);
     for topic in topics {
         assert_identical(&kafka().records(topic), &target.records(topic), 20);
     }

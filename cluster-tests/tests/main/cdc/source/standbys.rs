@@ -215,7 +215,7 @@ fn verdict_holds_through_a_switchover_that_leaves_no_stale_slot() -> Result<()> 
     let (mut task, [port]) = start("switchover", &first, "");
     let second = first.standby(port)?;
     wait_for_synchronized_slot(&mut task);
-    assert_mentions(&task.run("get"), &["survives a failover of the source: yes"]);
+    assert_mentions(&task.run("describe"), &["survives a failover of the source: yes"]);
 
     first.switch_over_to(&second)?;
     task.reconnect(second.address());
