@@ -19,19 +19,37 @@ const HOVER_STEP: i32 = 4;
 /// The largest horizontal distance in pixels at which the pointer selects a point.
 const HOVER_REACH: i32 = 30;
 
-/// The suffixes of an axis with their scales, in ascending order.
-pub(crate) type Units = &'static [(&'static str, f64)];
-pub(crate) const COUNT: Units = &[("", 1.0), ("k", 1e3), ("M", 1e6), ("G", 1e9)];
-pub(crate) const MILLISECONDS: Units = &[(" ms", 1.0), (" s", 1e3), (" min", 6e4), (" h", 36e5)];
-pub(crate) const BYTES: Units =
-    &[(" B", 1.0), (" KiB", 1_024.0), (" MiB", 1_048_576.0), (" GiB", 1_073_741_824.0)];
+/// The lowest lag, in offsets, that fills a chart or a bar.
+pub(crate) const FULL_LAG_MIN: u32 = 1_000;
+
+/// The vertical axis of a chart.
+#[derive(Clone, Copy)]
+pub(crate) struct ChartAxis {
+    /// The suffixes with their scales, in ascending order.
+    units: &'static [(&'static str, f64)],
+    /// The axis reaches at least this value, so that a harmless value does not fill the chart.
+    min_top: f64,
+}
+
+const COUNTS: &[(&str, f64)] = &[("", 1.0), ("k", 1e3), ("M", 1e6), ("G", 1e9)];
+const MIB: f64 = 1_048_576.0;
+
+pub(crate) const RATE: ChartAxis = ChartAxis { units: COUNTS, min_top: 10.0 };
+pub(crate) const LAG: ChartAxis = ChartAxis { units: COUNTS, min_top: FULL_LAG_MIN as f64 };
+pub(crate) const DELAY: ChartAxis =
+    ChartAxis { units: &[(" ms", 1.0), (" s", 1e3), (" min", 6e4), (" h", 36e5)], min_top: 2e3 };
+/// Reaches at least the default size of a WAL segment.
+pub(crate) const WAL: ChartAxis = ChartAxis {
+    units: &[(" B", 1.0), (" KiB", 1_024.0), (" MiB", MIB), (" GiB", 1_024.0 * MIB)],
+    min_top: 16.0 * MIB,
+};
 
 /// The last minutes of a series. Displays as an `svg` element.
 pub(crate) struct Chart {
     /// Minutes relative to now, in ascending order, and the value if it is known.
     pub(crate) points: Vec<(f64, Option<f64>)>,
     pub(crate) minutes: f64,
-    pub(crate) units: Units,
+    pub(crate) axis: ChartAxis,
 }
 
 /// A point in pixels, with its value.
@@ -54,7 +72,8 @@ impl Chart {
     /// Returns the suffix and the scale of the largest unit in which `value` is at least 2, or else
     /// of the smallest unit.
     fn unit(&self, value: f64) -> (&'static str, f64) {
-        self.units.iter().rfind(|(_, scale)| value >= 2.0 * scale).copied().unwrap_or(self.units[0])
+        let units = self.axis.units;
+        units.iter().rfind(|(_, scale)| value >= 2.0 * scale).copied().unwrap_or(units[0])
     }
 
     #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
@@ -68,8 +87,7 @@ impl Chart {
     /// right.
     fn draw(&self, svg: &mut String) -> Result<Vec<Hover>, Box<dyn Error>> {
         let segments = self.segments();
-        // The axis reaches at least 4, even if all values are 0.
-        let max = segments.iter().flatten().fold(4.0, |max, (_, y)| y.max(max));
+        let max = segments.iter().flatten().fold(self.axis.min_top, |max, (_, y)| y.max(max));
         let (suffix, scale) = self.unit(max);
 
         let area = SVGBackend::with_string(svg, SIZE).into_drawing_area();
@@ -157,12 +175,27 @@ mod tests {
     fn unknown_values_and_gaps_are_not_connected() {
         let x = [-9.0, -4.9, -4.0, -3.9, -3.8, -1.0];
         let y = [Some(1.0), Some(2.0), Some(3.0), None, Some(4.0), Some(5.0)];
-        let chart = Chart { points: x.into_iter().zip(y).collect(), minutes: 5.0, units: COUNT };
+        let chart = Chart { points: x.into_iter().zip(y).collect(), minutes: 5.0, axis: RATE };
         let expected = [vec![(-4.9, 2.0), (-4.0, 3.0)], vec![(-3.8, 4.0)], vec![(-1.0, 5.0)]];
         assert_eq!(chart.segments(), expected);
         let svg = chart.to_string();
         assert_eq!((svg.matches("<polygon").count(), svg.matches("hover").count()), (3, 4));
         assert_eq!(svg.matches("<circle").count(), 3 + 4, "one per segment and hover");
         assert!(svg.contains(">5 · 1m ago<"), "{svg}");
+    }
+
+    /// Returns the height in pixels at which a chart draws its highest value.
+    fn height(axis: ChartAxis, value: f64) -> i32 {
+        let points = vec![(-2.0, Some(0.0)), (-1.0, Some(value))];
+        let hovers = Chart { points, minutes: 5.0, axis }.draw(&mut String::new()).unwrap();
+        hovers[0].y - hovers[1].y
+    }
+
+    #[test]
+    fn only_a_large_value_fills_a_chart() {
+        for (axis, small) in [(LAG, 1.0), (DELAY, 20.0), (WAL, 50_000.0)] {
+            assert!(height(axis, small) < 5, "{small}");
+            assert!(height(axis, 1e9) > 100);
+        }
     }
 }

@@ -12,11 +12,12 @@ use tidewire_shared::{WallTime, whole_millis};
 /// Shown in place of a value that is unknown or does not apply.
 const ABSENT: &str = "—";
 
-/// The style of a status word. All other words are neutral.
+/// The style of a status word. All other words are neutral. No phase is `good`, because a task
+/// stays `Synchronizing` while its data is held back.
 #[rustfmt::skip]
 const TONES: [(&str, &[&str]); 4] = [
-    ("good", &["Synchronizing", "healthy", "streaming", "ready", "leader", "passed", "usable", "delivered", "match", "matched", "sampled", "taken", "resolved", "quiet", "valid", "granted", "translated", "moved", "cut_over", "INSERT"]),
-    ("busy", &["Prechecking", "Initializing", "Modifying", "snapshotting", "draining", "checking", "preparing", "recovering", "verifying", "learner", "Ready", "UPDATE"]),
+    ("good", &["healthy", "streaming", "ready", "leader", "passed", "usable", "delivered", "match", "matched", "sampled", "taken", "resolved", "quiet", "valid", "granted", "translated", "moved", "cut_over", "INSERT"]),
+    ("busy", &["Prechecking", "Initializing", "Synchronizing", "Modifying", "snapshotting", "draining", "checking", "preparing", "recovering", "verifying", "learner", "Ready", "UPDATE"]),
     ("warn", &["Retrying", "degraded", "waiting", "silent", "warn", "warning", "pending", "inconclusive", "incomplete", "expired", "repeated", "stale", "outdated", "untranslatable", "not_synchronized", "cutting_over"]),
     ("bad", &["Failed", "PrecheckFailed", "failed", "gone", "unreachable", "firing", "fired", "differs", "refused", "error", "missing", "DELETE"]),
 ];
@@ -220,6 +221,14 @@ mod tests {
         let durations = [999_u64, 1_250, 3_725_000].map(|ms| ms.duration());
         assert_eq!(durations, ["999 ms", "1.2 s", "1h 2m"]);
         assert_eq!([Some(1_234_567_u64), None].map(|it| it.grouped()), ["1,234,567", "—"]);
+    }
+
+    #[test]
+    fn only_health_can_make_a_task_green() {
+        for phase in tidewire_shared::Phase::ALL {
+            assert_ne!(phase.as_str().tone(), "good", "{phase}");
+        }
+        assert_eq!(["healthy", "degraded"].map(FormatText::tone), ["good", "warn"]);
     }
 
     #[test]

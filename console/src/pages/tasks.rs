@@ -32,6 +32,8 @@ struct List<'a> {
     filters: [(&'static str, Vec<&'static str>); 3],
     leftovers: Vec<pb::Leftovers>,
     file_problems: Vec<Fault>,
+    /// The names of the coordinators that the leader cannot reach.
+    dead_coordinators: Vec<String>,
     /// The names of the nodes that send no heartbeats.
     dead_nodes: Vec<String>,
     /// The ID and the title of each unfinished wizard draft.
@@ -62,8 +64,10 @@ pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
         .text("Node", |task| task.nodes().first().copied().unwrap_or_default())
         .headings();
 
-    let nodes = cx.reader().call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await?.nodes;
-    let dead_nodes = nodes.into_iter().filter(is_absent);
+    let request = pb::ClusterStatusRequest {};
+    let cluster = cx.reader().call("cluster", request, Admin::cluster_status).await?;
+    let dead_coordinators = cluster.members.into_iter().filter(|member| !member.healthy);
+    let dead_nodes = cluster.nodes.into_iter().filter(is_absent);
     let page = List {
         cx: &cx,
         tasks: Paged::new(selected, cx.params.number("page")),
@@ -79,6 +83,7 @@ pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
         ],
         leftovers,
         file_problems,
+        dead_coordinators: dead_coordinators.map(|member| member.id).collect(),
         dead_nodes: dead_nodes.map(|node| node.name).collect(),
         drafts: wizard::unfinished(&cx),
     };

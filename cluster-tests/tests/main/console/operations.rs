@@ -51,7 +51,10 @@ fn open_page_follows_failovers_and_marks_stale_data() -> Result<()> {
     inspect(browser, "task-logs")?;
     browser.click("Cluster")?;
     browser.wait_for(&format!("[id='coordinator:{}']", leader.name), "Unreachable")?;
-    inspect(browser, "cluster-failing")
+    inspect(browser, "cluster-failing")?;
+    browser.click("Tasks")?;
+    browser.wait_for("#dead-coordinators", &leader.name)?;
+    inspect(browser, "tasks-dead-coordinator")
 }
 
 /// Adds a rule whose channel leads to a closed port, and makes it fire.

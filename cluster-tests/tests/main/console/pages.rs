@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Context as _;
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::servers::free_port;
 use tidewire_testbed::wait::TIMEOUT;
 
 use super::ODD_TEXT;
@@ -79,6 +80,39 @@ fn linked_pages_open_and_forms_operate_the_cluster() -> Result<()> {
 
     submit("/nodes/node-1/drain", &[("confirm", "yes")])?;
     task.cluster.poll("nodes list", |nodes| nodes[0]["state"] != "ready").map(drop)
+}
+
+#[test]
+fn task_is_listed_with_its_endpoints_and_modified_as_a_short_document() -> Result<()> {
+    let cluster = TestCluster::start(3, 1);
+    // The task is never started, so it needs no brokers.
+    let source = format!("127.0.0.1:{}", free_port()?);
+    let target = format!("127.0.0.1:{}", free_port()?);
+    let document = json!({
+        "apiVersion": "tidewire/v2", "kind": "kafka_to_kafka", "name": "short",
+        "source": {"brokers": [source]}, "target": {"brokers": [target]}, "topics": [{"all": true}],
+    });
+    cluster.apply(document, "");
+    let console = &cluster.console;
+    let text = |path: &str| {
+        anyhow::Ok(client().get(format!("{console}{path}")).call()?.into_body().read_to_string()?)
+    };
+    assert_mentions(&text("/")?, &[&format!("{source} → {target}")]);
+
+    let request = client().post(format!("{console}/tasks/short/modify")).header("Origin", console);
+    let response = request.send_form([("modify", "")])?;
+    let step = response.headers()["location"].to_str()?;
+    let short = cluster.run("task get short --document --short");
+    for path in [step.replace("/objects", "/download"), "/tasks/short/download".to_owned()] {
+        assert_eq!(text(&path)?.trim(), short.trim(), "{path}");
+    }
+    assert_mentions(&text("/tasks/short/yaml?complete=true")?, &["tidewire/v2"]);
+
+    let leader = cluster.wait_for_leader(None)?;
+    cluster.kill(&leader.name)?;
+    let banner = format!("A coordinator is not responding: <strong>{}</strong>", leader.name);
+    until("the list has a banner", || text("/").is_ok_and(|page| page.contains(&banner)));
+    Ok(())
 }
 
 #[test]

@@ -98,7 +98,8 @@ fn check_problems(browser: &Browser, cluster: &TestCluster) -> Result<()> {
     browser.wait_for("#tasks .name", "mirror")?;
     browser.wait_for("#tasks .first-problem", "Partly blocked")?;
     browser.wait_for(&format!("[id='task:{CDC}'] small a"), "more")?;
-    assert_in_view(browser, "#tasks :is(.badge, .health, .first-problem)")?;
+    assert_eq!(browser.text("[id='task:mirror'] .good")?, "", "a blocked task is not green");
+    assert_in_view(browser, "#tasks :is(.badge, .health, .endpoints, .first-problem)")?;
     inspect(browser, "problems-tasks")
 }
 

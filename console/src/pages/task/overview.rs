@@ -75,22 +75,22 @@ pub(crate) async fn overview(cx: Arc<RequestContext>) -> PageResult {
         .number("minutes")
         .filter(|minutes| WINDOWS.contains(minutes))
         .unwrap_or(WINDOWS[0]);
-    let chart = |value: fn(&TaskSample) -> Option<u64>, units| {
+    let chart = |value: fn(&TaskSample) -> Option<u64>, axis| {
         let points = samples.iter().map(|sample| {
             let minutes_from_now = (sample.at.as_millis() - now.at.as_millis()) as f64 / 6e4;
             (minutes_from_now, value(sample).map(|y| y as f64))
         });
-        Chart { points: points.collect(), minutes: minutes as f64, units }
+        Chart { points: points.collect(), minutes: minutes as f64, axis }
     };
-    let delay = chart(|sample| sample.delay.map(whole_millis), chart::MILLISECONDS);
-    let rate = chart(|sample| sample.records_per_second, chart::COUNT);
+    let delay = chart(|sample| sample.delay.map(whole_millis), chart::DELAY);
+    let rate = chart(|sample| sample.records_per_second, chart::RATE);
     let charts = [
         ("Delay", now.delay.duration(), delay),
         ("Records per second", now.records_per_second.grouped(), rate),
         if task.is_copy() {
-            ("Lag in offsets", now.backlog.grouped(), chart(|sample| sample.backlog, chart::COUNT))
+            ("Lag in offsets", now.backlog.grouped(), chart(|sample| sample.backlog, chart::LAG))
         } else {
-            ("Retained WAL", now.backlog.size(), chart(|sample| sample.backlog, chart::BYTES))
+            ("Retained WAL", now.backlog.size(), chart(|sample| sample.backlog, chart::WAL))
         },
     ];
 
