@@ -4,6 +4,7 @@
 //! can be copied or mounted anywhere.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -54,6 +55,12 @@ impl Member<'_> {
         let flags = match (self.name, self.coordinators) {
             (Some(_), _) => "",
             (None, []) => " --name NAME",
+            // The shared configuration has the listen address of the first coordinator.
+            (None, [first, others @ ..])
+                if others.iter().any(|other| listen_address(other) != listen_address(first)) =>
+            {
+                " --name NAME --listen HOST:PORT --advertise HOST:PORT --data-dir DIR"
+            }
             (None, _) => " --name NAME --advertise HOST:PORT --data-dir DIR",
         };
         format!("     tidewire {} --config {}{flags}\n", self.role, self.config.display())
@@ -225,12 +232,7 @@ fn coordinator_config(
     args: &InitClusterArgs,
     token: &str,
 ) -> Result<Value, CommandError> {
-    let CoordinatorAddress { name, host, port } = coordinator;
-    let interface = match host.as_str() {
-        "127.0.0.1" | "[::1]" => host.as_str(),
-        _ if host.starts_with('[') => "[::]",
-        _ => "0.0.0.0",
-    };
+    let name = &coordinator.name;
     let data_dir = std::path::absolute(args.data_dir.join(name.as_str()))
         .map_err(|error| private_file::unwritable(&args.data_dir, &error))?;
     let peers = args
@@ -239,7 +241,7 @@ fn coordinator_config(
         .map(|coordinator| (coordinator.name.as_str(), coordinator.address()));
     Ok(json!({
         "name": name,
-        "listen": format!("{interface}:{port}"),
+        "listen": listen_address(coordinator),
         "advertise": coordinator.address(),
         "dataDir": data_dir.to_string_lossy(),
         "peers": peers.collect::<BTreeMap<_, _>>(),
@@ -249,8 +251,62 @@ fn coordinator_config(
     }))
 }
 
+/// Returns the coordinator's own address if that is a loopback address. Any other host may be a
+/// name or a NAT address that no interface has, so the coordinator listens on all interfaces.
+fn listen_address(coordinator: &CoordinatorAddress) -> String {
+    let CoordinatorAddress { host, port, .. } = coordinator;
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    let is_loopback = host.trim_end_matches('.').eq_ignore_ascii_case("localhost")
+        || ip.is_ok_and(|ip| ip.to_canonical().is_loopback());
+    if is_loopback {
+        coordinator.address()
+    } else if host.starts_with('[') {
+        format!("[::]:{port}")
+    } else {
+        format!("0.0.0.0:{port}")
+    }
+}
+
 fn write_yaml(file: &Path, value: &Value) -> Result<(), CommandError> {
     let yaml = serde_saphyr::to_string(value)
         .map_err(|error| CommandError::failed(file.display().to_string(), error))?;
     private_file::create(file, format!("# Paths of credentials are relative to this file.\n{yaml}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_shared::Period;
+
+    use super::*;
+    use crate::args::setup::CertificateArgs;
+
+    #[test]
+    fn coordinator_with_a_loopback_address_listens_only_there() {
+        let args = InitClusterArgs {
+            dir: PathBuf::from("cluster"),
+            coordinators: Vec::new(),
+            nodes: Vec::new(),
+            shared: false,
+            data_dir: PathBuf::from("/data"),
+            if_missing: false,
+            certificate: CertificateArgs { san: Vec::new(), valid_for: Period(1) },
+        };
+        for (host, listen) in [
+            ("127.0.0.1", "127.0.0.1:7400"),
+            ("127.0.0.2", "127.0.0.2:7400"),
+            ("localhost", "localhost:7400"),
+            ("LocalHost", "LocalHost:7400"),
+            ("[::1]", "[::1]:7400"),
+            ("[0:0:0:0:0:0:0:1]", "[0:0:0:0:0:0:0:1]:7400"),
+            ("localhost.example", "0.0.0.0:7400"),
+            ("10.0.0.1", "0.0.0.0:7400"),
+            ("[fd00::1]", "[::]:7400"),
+        ] {
+            let name = "c1".parse().expect("a name");
+            let coordinator = CoordinatorAddress { name, host: host.to_owned(), port: 7400 };
+            let config = coordinator_config(&coordinator, &args, "token").expect("a configuration");
+            assert_eq!(config["listen"], listen);
+            assert_eq!(config.get("httpListen"), None);
+        }
+    }
 }
