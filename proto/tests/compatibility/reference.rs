@@ -175,3 +175,16 @@ fn admin_api_reference_is_current() {
     page.extend(sections);
     expect_test::expect_file!["../../../docs/reference/admin-api.md"].assert_eq(&page);
 }
+
+#[test]
+fn first_example_applies_the_document_of_the_readme() {
+    fn first_block<'p>(page: &'p str, fence: &str) -> &'p str {
+        let (_, rest) = page.split_once(fence).expect("a code block");
+        rest.split_once("```").expect("a closing fence").0
+    }
+    let document = first_block(include_str!("../../../README.md"), "```yaml\n");
+    let example = first_block(include_str!("reference_intro.md"), "```sh\n");
+    let (command, input) = example.split_once('\n').expect("several lines");
+    assert!(command.ends_with("AdminService/ApplyDocuments"), "{command}");
+    assert!(input.starts_with(&format!("{document}YAML\n")), "{input}");
+}
