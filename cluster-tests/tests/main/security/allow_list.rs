@@ -48,6 +48,8 @@ fn documents_read_only_allowed_files_and_variables() -> Result<()> {
         let output = test(command, document, &keys);
         let is_refused = output.code != 0 && format!("{output:?}").contains("is not allowed");
         assert!(is_refused, "{keys}: {output:?}");
+        let key = if keys.contains("env:") { "allowEnv" } else { "allowFiles" };
+        assert!(format!("{output:?}").contains(key), "{keys}: {output:?}");
     }
     let property =
         test("connection", &target, &format!("properties: {{ssl.ca.location: {listed}}}"));

@@ -1,6 +1,8 @@
 //! Follows docs/guides/deployment.md on separate hosts, with a freshly built package and tarball.
 
-use tidewire_cluster_tests::deployment::{Cli, forward_kafka, guide_block};
+use std::fs;
+
+use tidewire_cluster_tests::deployment::{Cli, forward_kafka, guide_block, repository_path};
 use tidewire_testbed::network::{Host, Network};
 use tidewire_testbed::servers::{Postgres, PostgresOptions};
 use tidewire_testbed::{cluster, tools};
@@ -20,13 +22,15 @@ const MEMBERS: [(&str, &str, &str, &str); 5] = [
 ];
 
 /// Replaces `systemctl enable --now UNIT`, because the hosts run no systemd: verifies the installed
-/// unit, then runs its command line as its user.
+/// unit, then runs its command line as its user, with its environment file.
 const SYSTEMCTL: &str = r#"
 systemctl() {
     systemd-analyze verify --recursive-errors=no "$3.service"
     systemd-analyze security --offline=true --threshold=20 "$3.service"
     unit=$(find /usr/lib/systemd /usr/local/lib -maxdepth 3 -name "$3.service")
     user=$(sed -n 's/^User=//p' "$unit")
+    variables=$(sed -n 's/^EnvironmentFile=-//p' "$unit")
+    if [ -e "$variables" ]; then set -a; . "$variables"; set +a; fi
     setsid --fork setpriv --reuid "$user" --regid "$user" --init-groups --no-new-privs \
         $(sed -n 's/^ExecStart=//p' "$unit") >> "/var/log/$3.log" 2>&1
 }
@@ -54,15 +58,26 @@ fn assert_package_is_complete(host: &Host) {
 }
 
 #[test]
+fn deployment_guide_runs_the_task_and_the_drill_of_the_readme() {
+    let readme = fs::read_to_string(repository_path("README.md")).unwrap();
+    let document = readme.split_once("```yaml\n").unwrap().1.split_once("```").unwrap().0;
+    let task = guide_block("deployment.md", "Run a task").unwrap();
+    assert!(task.contains(&format!("<<EOF\n{document}EOF\n")), "{task}");
+    let drill = guide_block("deployment.md", "Run a drill").unwrap();
+    assert!(readme.contains(&drill.replace("orders", "shop")), "{drill}");
+}
+
+#[test]
 #[ignore = "needs root; needs image tools"]
-fn deployment_guide_leads_from_the_package_to_a_replicated_row() {
+fn deployment_guide_leads_from_the_package_to_a_passed_drill() {
     for (program, package) in
         [("dpkg-shlibdeps", "dpkg-dev"), ("man", "man-db"), ("systemd-analyze", "systemd")]
     {
         tools::require(program, &format!("apt install {package}")).unwrap();
     }
-    let names = ["c1", "c2", "c3", "n1", "n2", "db", "kafka", "workstation"];
-    let network = Network::new(&names.map(|name| format!("{name}.example"))).unwrap();
+    let names = ["c1", "c2", "c3", "n1", "n2", "workstation"].map(|name| format!("{name}.example"));
+    let servers = ["db1.example.com", "kafka1.example.com"].map(str::to_owned);
+    let network = Network::new(&[&names[..], &servers[..]].concat()).unwrap();
     let binary = Binary::inspect(&cluster::binary().unwrap()).unwrap();
     crate::dist::build(&binary, false, network.folder()).unwrap();
     let downloads = format!("cd '{}'", network.folder().display());
@@ -76,6 +91,9 @@ fn deployment_guide_leads_from_the_package_to_a_replicated_row() {
         workstation.copy_to(&format!("cluster/{name}"), host).unwrap();
         let prelude = format!("NAME={name} ROLE={role}{SYSTEMCTL}");
         follow(host, &prelude, "Configure the members");
+        if role == "node" {
+            follow(host, "PGPASSWORD='from the guide'", "Prepare the nodes");
+        }
         follow(host, &prelude, start);
     }
     assert_package_is_complete(&network["c1.example"]);
@@ -85,9 +103,10 @@ fn deployment_guide_leads_from_the_package_to_a_replicated_row() {
     let schema = "CREATE ROLE tidewire LOGIN REPLICATION PASSWORD 'from the guide';
                   GRANT CREATE ON DATABASE shop TO tidewire;
                   CREATE TABLE orders (id bigint PRIMARY KEY, note text);
-                  ALTER TABLE orders OWNER TO tidewire";
+                  ALTER TABLE orders OWNER TO tidewire;
+                  INSERT INTO orders VALUES (1, 'existing row')";
     shop.batch_execute(schema).unwrap();
-    network["db.example"].forward(5432, postgres.address().port).unwrap();
+    network["db1.example.com"].forward(5432, postgres.address().port).unwrap();
     forward_kafka(&network).unwrap();
 
     let cli = Cli(&|| workstation.command("tidewire"));
@@ -96,9 +115,14 @@ fn deployment_guide_leads_from_the_package_to_a_replicated_row() {
     workstation
         .shell("curl --fail --fail-early c1.example:7480/metrics n1.example:7481/metrics")
         .unwrap();
-    follow(workstation, "PGPASSWORD='from the guide'", "Run a task");
-    shop.batch_execute("INSERT INTO orders VALUES (1, 'first row')").unwrap();
-    cli.wait_for_record("first row").unwrap();
+    follow(workstation, "", "Run a task");
+    cli.wait_for_record("existing row").unwrap();
+    // A busy machine can exceed the default limit.
+    let patient = r#"tidewire() { command tidewire "$@" --max-interruption 60s; }"#;
+    follow(workstation, patient, "Run a drill");
+    cli.wait_for("drill get", |drill| drill["result"] == "passed").unwrap();
+    shop.batch_execute("INSERT INTO orders VALUES (2, 'after the drill')").unwrap();
+    cli.wait_for_record("after the drill").unwrap();
 
     let purge = "dpkg --purge tidewire; test ! -e /usr/bin/tidewire
                  ls /etc/tidewire/coordinator/secret.key /var/lib/tidewire/c1";
