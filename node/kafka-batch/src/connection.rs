@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 pub(crate) use api::ApiRequest;
@@ -21,7 +21,7 @@ use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, RequestHeader};
 use kafka_protocol::protocol::{Encodable as _, StrBytes};
 pub(crate) use layout::varint;
 pub(crate) use socket::BrokerAddress;
-use tidewire_kafka::{Code, KafkaError, KafkaSettings};
+use tidewire_kafka::{Code, ConnectionProgress, KafkaError, KafkaSettings, ListenerMismatch};
 use tidewire_shared::documents::spec::Sasl;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::io::{
@@ -65,6 +65,8 @@ pub(crate) struct BrokerConnector {
     round_trip_micros: AtomicU64,
     /// How many connections the brokers have closed or reset.
     closed_connections: AtomicU64,
+    /// Whether a broker has answered a request that a SASL listener accepts only after a login.
+    was_served: AtomicBool,
 }
 
 impl BrokerConnector {
@@ -101,6 +103,7 @@ impl BrokerConnector {
             settings: settings.clone(),
             fallback: fallback.clone(),
             closed_connections: AtomicU64::new(0),
+            was_served: AtomicBool::new(false),
             round_trip_micros: AtomicU64::new(u64::MAX),
         }))
     }
@@ -111,6 +114,17 @@ impl BrokerConnector {
         Duration::from_micros(if micros == u64::MAX { 0 } else { micros })
     }
 
+    /// Returns how far the client has got, or `otherwise` if no broker has responded.
+    fn progress_or(&self, otherwise: ConnectionProgress) -> ConnectionProgress {
+        if self.was_served.load(Ordering::Relaxed) {
+            ConnectionProgress::Served
+        } else if self.round_trip_micros.load(Ordering::Relaxed) == u64::MAX {
+            otherwise
+        } else {
+            ConnectionProgress::BeforeLogin
+        }
+    }
+
     /// Connects and logs in.
     pub(crate) async fn open(
         self: &Arc<Self>,
@@ -118,7 +132,7 @@ impl BrokerConnector {
     ) -> Result<BrokerConnection, Fault> {
         let peer = BrokerPeer { connector: Arc::clone(self), address: address.clone() };
         let credential = sasl::SaslCredential::obtain(&self.settings).await?;
-        let stream = socket::connect(&peer).await.map_err(|error| peer.io_fault(&error))?;
+        let stream = socket::connect(&peer).await.map_err(|error| peer.setup_fault(&error))?;
 
         let (reader, writer) = tokio::io::split(stream);
         let now = Instant::now();
@@ -235,9 +249,18 @@ impl BrokerPeer {
         self.connector.fallback.unsupported(object, message)
     }
 
-    /// Converts an I/O error. If TLS may be the cause, also records the error as a reason to use
-    /// librdkafka.
+    /// Converts an error of opening the byte stream, which includes the TLS handshake.
+    fn setup_fault(&self, error: &io::Error) -> Fault {
+        self.io_fault_at(ConnectionProgress::TlsHandshake, error)
+    }
+
     fn io_fault(&self, error: &io::Error) -> Fault {
+        self.io_fault_at(ConnectionProgress::Unanswered, error)
+    }
+
+    /// Converts an I/O error. `stage` applies if no broker has responded yet. If TLS may be the
+    /// cause, also records the error as a reason to use librdkafka.
+    fn io_fault_at(&self, stage: ConnectionProgress, error: &io::Error) -> Fault {
         match error.kind() {
             // OpenSSL accepts more than rustls, such as a host name that is only in the common
             // name.
@@ -247,7 +270,10 @@ impl BrokerPeer {
                 .note(self.fault(Code::SSL, format_args!("TLS failed: {error}"))),
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
                 let connector = &self.connector;
-                let fault = self.fault(Code::BrokerTransportFailure, "closed the connection");
+                let progress = connector.progress_or(stage);
+                let cause = ListenerMismatch::of_closed(connector.settings.protocol(), progress)
+                    .map_or("closed the connection", ListenerMismatch::message);
+                let fault = self.fault(Code::BrokerTransportFailure, cause);
                 let is_repeated =
                     connector.closed_connections.fetch_add(1, Ordering::Relaxed) >= TLS_ATTEMPTS;
                 let has_never_responded = connector.round_trip().is_zero();
@@ -426,6 +452,10 @@ impl ResponseReceiver {
         let silence = |_| self.peer.no_response();
         let size = timeout(RESPONSE_TIMEOUT, self.reader.read_u32()).await;
         let size = size.map_err(silence)?.map_err(io_fault)?;
+        if R::KEY == ApiKey::ApiVersions && ListenerMismatch::is_tls_alert(size) {
+            let cause = ListenerMismatch::RequiresTls.message();
+            return Err(self.peer.fault(Code::BrokerTransportFailure, cause));
+        }
         if u64::from(size) > self.peer.connector.settings.max_response_bytes() {
             return Err(self
                 .peer
@@ -444,6 +474,10 @@ impl ResponseReceiver {
             self.peer.unsupported(format_args!("sent an irregular {:?} response", R::KEY))
         })?;
 
+        if !matches!(R::KEY, ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
+        {
+            self.peer.connector.was_served.store(true, Ordering::Relaxed);
+        }
         self.peer.connector.settings.throttling.record(R::throttle_time(&response));
         Ok(response)
     }

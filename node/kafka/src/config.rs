@@ -10,7 +10,7 @@ use std::time::Duration;
 pub(crate) use denials::AclTarget;
 pub(crate) use properties::ClientProperties;
 use tidewire_shared::documents::spec::{
-    Compression, KafkaSecurity, KafkaSource, KafkaTarget, Sasl,
+    Compression, KafkaSecurity, KafkaSource, KafkaTarget, Sasl, SecurityProtocol,
 };
 use tidewire_shared::{ByteSize, Fault, FaultKind, Secret};
 
@@ -55,6 +55,7 @@ pub struct KafkaSettings {
     /// Upper bound of `batch.size`, whatever the task sets.
     max_batch_bytes: u64,
     properties: BTreeMap<String, String>,
+    protocol: SecurityProtocol,
     security: SecretProperties,
     sasl: Option<Sasl>,
     /// The user's ACL principal, if it can be derived from the login settings.
@@ -136,6 +137,7 @@ impl KafkaSettings {
             default_batch_bytes: largest_batch(DEFAULT_TOPIC_LIMIT),
             max_batch_bytes: u64::MAX,
             properties: BTreeMap::new(),
+            protocol: security.protocol,
             security: security::properties(security, side)?,
             sasl: security.sasl.clone(),
             principal: security.principal(),
@@ -159,6 +161,12 @@ impl KafkaSettings {
     #[must_use]
     pub fn obtains_credentials(&self) -> bool {
         matches!(self.sasl, Some(Sasl::Token(_) | Sasl::Kerberos(_)))
+    }
+
+    /// Returns the protocol with which the clients connect.
+    #[must_use]
+    pub fn protocol(&self) -> SecurityProtocol {
+        self.protocol
     }
 
     /// Returns the SASL settings, if SASL is configured.

@@ -6,6 +6,7 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_delivery::record_batch::BatchError;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
+use crate::mismatch::ListenerMismatch;
 use crate::side::ClusterSide;
 use crate::text::{
     broker_of, is_certificate_alert, is_connection_rate_limit, is_sasl_unexpected,
@@ -81,6 +82,8 @@ impl KafkaError {
                  {}.protocol to plaintext or ssl",
                 side.key("security")
             ))
+        } else if let Some(mismatch) = ListenerMismatch::reported_in(&self.text) {
+            mismatch.remedy(side)
         } else {
             remedy
         };
@@ -423,7 +426,7 @@ mod tests {
             reported(Code::BrokerTransportFailure, ended),
             "target broker [::1]:9092: ApiVersionRequest failed: Local: Timed out"
         );
-        for text in ["a broker is not responding to requests", "1/1 brokers are down"] {
+        for text in ["a broker is not responding to requests", "no broker is reachable"] {
             assert_eq!(
                 reported(Code::BrokerTransportFailure, text),
                 format!("producer tidewire-x: {text}")

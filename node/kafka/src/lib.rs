@@ -23,6 +23,7 @@ pub mod discover;
 mod fault;
 mod ffi;
 mod limits;
+mod mismatch;
 pub mod positions;
 pub mod precheck;
 pub mod producer;
@@ -40,6 +41,7 @@ pub use ffi::{
     HeaderList, ProducerHeaders, ProducerRecord, Timestamp, host_name, limit_allocator_arenas,
 };
 pub use limits::SourceLimits;
+pub use mismatch::{ConnectionProgress, ListenerMismatch};
 pub use positions::{PositionRead, PositionsTopic};
 pub use producer::{
     EndReport, PlainProducer, QueueStatus, SendOutcome, TopicHandle, TransactionalClient,

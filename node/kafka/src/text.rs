@@ -9,6 +9,35 @@ pub(crate) mod release;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::HostPort;
 
+use crate::mismatch::ListenerMismatch;
+
+/// The facility of the log lines that report the end of a connection.
+pub(crate) const FAILURE_LINE: &str = "FAIL";
+
+/// A connection that a broker has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BrokerDisconnect {
+    pub(crate) broker: String,
+    pub(crate) is_during_tls_handshake: bool,
+}
+
+/// Parses an error or a log line such as `[thrd:NAME]: k1:9092/bootstrap: Disconnected: connection
+/// reset by peer (after 2ms in state UP)`. A TLS alert in place of a response also counts.
+pub(crate) fn parse_disconnect(text: &str) -> Option<BrokerDisconnect> {
+    let after_thread = text.strip_prefix("[thrd:").and_then(|rest| rest.split_once("]: "));
+    let text = after_thread.map_or(text, |(_, message)| message);
+    let (broker, detail) = parse_connection_error(Code::BrokerTransportFailure, text)?;
+    let response_size = detail
+        .split_once("Invalid response size ")
+        .and_then(|(_, rest)| rest.split(' ').next()?.parse::<u32>().ok());
+    let is_disconnect = detail.contains("Disconnected")
+        || response_size.is_some_and(ListenerMismatch::is_tls_alert);
+    is_disconnect.then(|| BrokerDisconnect {
+        broker: broker.to_owned(),
+        is_during_tls_handshake: text.contains("in state SSL_HANDSHAKE"),
+    })
+}
+
 /// Parses the broker address and the cause from a librdkafka connection error such as
 /// `TxnCoordinator: k1:9092: Connect to ipv4#10.0.0.1:9092 failed: Connection refused (after
 /// 0ms in …)`.

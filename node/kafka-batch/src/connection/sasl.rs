@@ -81,13 +81,19 @@ async fn select_mechanism(
     mechanism: &'static str,
 ) -> Result<(), Fault> {
     let request = SaslHandshakeRequest::default().with_mechanism(mechanism.into());
-    if connection.call(&request, &[1]).await?.error_code == 0 {
+    let error_code = connection.call(&request, &[1]).await?.error_code;
+    if error_code == 0 {
         return Ok(());
     }
-    Err(connection.peer().fault(
-        Code::UnsupportedSASLMechanism,
-        format_args!("does not offer the SASL mechanism {mechanism}"),
-    ))
+    // A listener without SASL answers `IllegalSASLState`, which has a remedy of its own.
+    let code = if error_code == Code::IllegalSASLState as i16 {
+        Code::IllegalSASLState
+    } else {
+        Code::UnsupportedSASLMechanism
+    };
+    Err(connection
+        .peer()
+        .fault(code, format_args!("does not offer the SASL mechanism {mechanism}")))
 }
 
 /// Like [`authenticate`], but returns `None` if the broker rejects the message.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidewire_shared::documents::spec::SaslMechanism;
+use tidewire_shared::documents::spec::{SaslMechanism, SecurityProtocol};
 
 use super::{
     Idempotence, IsolationLevel, KafkaSettings, MIN_MESSAGE_BYTES, RACK, TRANSACTION_TIMEOUT,
@@ -47,6 +47,16 @@ impl ClientProperties {
 
     pub(crate) fn get(&self, key: &str) -> Option<&str> {
         self.0.get(key).map(String::as_str)
+    }
+
+    /// Returns the value of `security.protocol`.
+    pub(crate) fn protocol(&self) -> SecurityProtocol {
+        match self.get("security.protocol") {
+            Some("ssl") => SecurityProtocol::Ssl,
+            Some("sasl_plaintext") => SecurityProtocol::SaslPlaintext,
+            Some("sasl_ssl") => SecurityProtocol::SaslSsl,
+            _ => SecurityProtocol::Plaintext,
+        }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::ffi::{c_char, c_int, c_void};
 use std::ops::Range;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use tidewire_shared::FaultKind;
-use tidewire_shared::documents::spec::Compression;
+use tidewire_shared::documents::spec::{Compression, SecurityProtocol};
 
 use super::connections::MetadataConnections;
 use super::pointer::text_of;
@@ -19,15 +19,17 @@ use super::transaction::FailedDelivery;
 use super::{ClientLogin, lock, sys};
 use crate::Throttling;
 use crate::fault::{KafkaError, kind_of, with_tls_details};
+use crate::mismatch::{ConnectionProgress, ListenerMismatch};
 use crate::text::codecs::{FETCHED_LINE, parse_fetch_line};
-use crate::text::parse_missing_topic;
 use crate::text::release::{ApiVersions, VERSIONS_LINE};
+use crate::text::{BrokerDisconnect, FAILURE_LINE, parse_disconnect, parse_missing_topic};
 
 /// State written by librdkafka callbacks and read by the client. librdkafka holds a pointer to it.
 #[derive(Debug)]
 pub(super) struct CallbackState {
     /// The comma-separated bootstrap brokers, which identify the cluster.
     pub(super) bootstrap: String,
+    protocol: SecurityProtocol,
     pub(super) login: ClientLogin,
     throttling: Throttling,
     pub(super) requests: RequestTracker,
@@ -41,6 +43,10 @@ pub(super) struct CallbackState {
     pub(super) queued_bytes: AtomicU64,
     pub(super) failed: Mutex<Option<FailedDelivery>>,
     last_error: Mutex<Option<(Instant, KafkaError)>>,
+    /// The latest end of a connection, if the broker has ended it.
+    disconnect: Mutex<Option<BrokerDisconnect>>,
+    /// Whether a drill has broken a connection, which looks as if the broker had closed it.
+    pub(super) was_isolated: AtomicBool,
     /// A topic that the brokers reported as missing, and the error.
     pub(super) missing_topic: Mutex<Option<(String, KafkaError)>>,
     /// Codecs of fetched batches, by topic. Populated only with `debug=msg`.
@@ -52,9 +58,15 @@ pub(super) struct CallbackState {
 }
 
 impl CallbackState {
-    pub(super) fn new(bootstrap: &str, login: ClientLogin, throttling: Throttling) -> Self {
+    pub(super) fn new(
+        bootstrap: &str,
+        protocol: SecurityProtocol,
+        login: ClientLogin,
+        throttling: Throttling,
+    ) -> Self {
         Self {
             bootstrap: bootstrap.to_owned(),
+            protocol,
             login,
             throttling,
             requests: RequestTracker::default(),
@@ -64,6 +76,8 @@ impl CallbackState {
             queued_bytes: AtomicU64::new(0),
             failed: Mutex::new(None),
             last_error: Mutex::new(None),
+            disconnect: Mutex::new(None),
+            was_isolated: AtomicBool::new(false),
             missing_topic: Mutex::new(None),
             codecs: Mutex::default(),
             api_versions: Mutex::default(),
@@ -86,19 +100,58 @@ impl CallbackState {
     }
 
     fn record_error(&self, error: KafkaError) {
-        let certificate = *lock(&self.certificate);
+        // `AllBrokersDown` gives no cause. It follows the error or disconnect of the last broker.
+        let is_summary = error.code == Code::AllBrokersDown;
+        let disconnect = match error.code {
+            Code::AllBrokersDown => lock(&self.disconnect).take(),
+            Code::BrokerTransportFailure | Code::Unknown => parse_disconnect(&error.text),
+            _ => None,
+        };
+        let mismatch = disconnect.as_ref().and_then(|disconnect| self.mismatch(disconnect));
+        let error = match disconnect {
+            Some(BrokerDisconnect { broker, .. }) if is_summary || mismatch.is_some() => {
+                let cause = mismatch.map_or("closed the connection", ListenerMismatch::message);
+                KafkaError {
+                    code: Code::BrokerTransportFailure,
+                    text: format!("{broker}: {cause}"),
+                }
+            }
+            _ if is_summary => KafkaError { text: "no broker is reachable".to_owned(), ..error },
+            _ => with_tls_details(error, *lock(&self.certificate)),
+        };
+
+        let adds_nothing = is_summary && mismatch.is_none();
         let mut last_error = lock(&self.last_error);
-        // `AllBrokersDown` is less specific than the error of an individual broker.
         match last_error.as_mut() {
             // Keep the original cause, but record that the error persists.
             Some((at, previous))
-                if error.code == Code::AllBrokersDown
-                    || (is_auth_error(previous.code) && !self.responded_since(*at)) =>
+                if (adds_nothing || is_auth_error(previous.code)) && !self.responded_since(*at) =>
             {
                 *at = Instant::now();
             }
-            _ => *last_error = Some((Instant::now(), with_tls_details(error, certificate))),
+            _ => *last_error = Some((Instant::now(), error)),
         }
+    }
+
+    /// Keeps the disconnect in a log line. librdkafka reports most disconnects only there.
+    fn record_failure_line(&self, line: &str) {
+        *lock(&self.disconnect) = parse_disconnect(line);
+    }
+
+    fn mismatch(&self, disconnect: &BrokerDisconnect) -> Option<ListenerMismatch> {
+        if self.was_isolated.load(Ordering::Relaxed) {
+            return None;
+        }
+        let progress = if self.requests.last_response().is_some() {
+            ConnectionProgress::Served
+        } else if self.requests.round_trip().is_some() {
+            ConnectionProgress::BeforeLogin
+        } else if disconnect.is_during_tls_handshake {
+            ConnectionProgress::TlsHandshake
+        } else {
+            ConnectionProgress::Unanswered
+        };
+        ListenerMismatch::of_closed(self.protocol, progress)
     }
 }
 
@@ -216,6 +269,13 @@ pub(super) unsafe extern "C" fn on_log(
     // SAFETY: as above.
     let message = unsafe { text_of(message) };
 
+    if facility == FAILURE_LINE {
+        // SAFETY: `rk` belongs to a `NativeClient`, or is null during creation.
+        if let Some(state) = unsafe { handle_callback_state(rk) } {
+            state.record_failure_line(&message);
+        }
+    }
+
     match level {
         0..=2 => tracing::error!(target: "librdkafka", facility, "{message}"),
         // librdkafka repeats this request by itself. It fails routinely on a new cluster.
@@ -262,10 +322,65 @@ mod tests {
     use super::*;
     use crate::ffi::request_tracker::METADATA;
 
+    const API_VERSIONS: i16 = 18;
+
+    fn client(protocol: SecurityProtocol) -> CallbackState {
+        CallbackState::new("k1:9092", protocol, ClientLogin::Fixed, Throttling::default())
+    }
+
+    /// Returns the error after librdkafka has logged `line`, and reported all brokers as down.
+    fn all_down_after(state: &CallbackState, line: &str) -> String {
+        state.record_failure_line(line);
+        let text = "0/1 brokers are down".to_owned();
+        state.record_error(KafkaError { code: Code::AllBrokersDown, text });
+        state.last_error().expect("an error").1.fault("brokers k1:9092").to_string()
+    }
+
+    #[test]
+    fn all_brokers_down_is_replaced_with_its_cause() {
+        let closed = "[thrd:[::1]:9092/bootstrap]: [::1]:9092/bootstrap: Disconnected: connection \
+                      closed by peer: receive 0 after POLLIN (after 301ms in state UP)";
+        let state = client(SecurityProtocol::Plaintext);
+        assert_eq!(all_down_after(&state, ""), "brokers k1:9092: no broker is reachable");
+        assert!(all_down_after(&state, closed).ends_with("probably requires TLS"));
+        for (api_key, cause) in [
+            (API_VERSIONS, ListenerMismatch::RequiresSasl.message()),
+            (METADATA, "closed the connection"),
+        ] {
+            state.requests.sent(api_key, None);
+            state.requests.received(api_key, true);
+            let expected = format!("target broker [::1]:9092: {cause}");
+            assert_eq!(all_down_after(&state, closed), expected);
+            assert_eq!(all_down_after(&state, ""), expected, "a suppressed line changes nothing");
+        }
+
+        let isolated = client(SecurityProtocol::Plaintext);
+        isolated.was_isolated.store(true, Ordering::Relaxed);
+        assert!(all_down_after(&isolated, closed).ends_with("closed the connection"));
+    }
+
+    #[test]
+    fn error_of_a_wrong_tls_setting_is_explained() {
+        let alert = "k1:9092/bootstrap: Receive failed: Invalid response size 352518912 \
+                     (0..100000000): increase receive.message.max.bytes (after 2ms in state \
+                     APIVERSION_QUERY)";
+        let handshake = "ssl://k1:9092/bootstrap: SSL handshake failed: Disconnected: connection \
+                         reset by peer (after 2ms in state SSL_HANDSHAKE)";
+        for (protocol, code, text, cause) in [
+            (SecurityProtocol::Plaintext, Code::Unknown, alert, "probably requires TLS"),
+            (SecurityProtocol::Ssl, Code::BrokerTransportFailure, handshake, "probably has no TLS"),
+        ] {
+            let state = client(protocol);
+            state.record_error(KafkaError { code, text: text.to_owned() });
+            let reported = all_down_after(&state, "");
+            assert!(reported.starts_with("target broker k1:9092: "), "{reported}");
+            assert!(reported.ends_with(cause), "{reported}");
+        }
+    }
+
     #[test]
     fn authentication_error_persists_until_login_succeeds() {
-        const API_VERSIONS: i16 = 18;
-        let state = CallbackState::new("k1:9092", ClientLogin::Fixed, Throttling::default());
+        let state = client(SecurityProtocol::SaslSsl);
         let record = |code| state.record_error(KafkaError { code, text: String::new() });
         let respond = |api_key| {
             state.requests.sent(api_key, None);

@@ -56,7 +56,8 @@ impl NativeClient {
     ) -> Result<Self, KafkaError> {
         let bootstrap = properties.get("bootstrap.servers").unwrap_or_default();
         let bootstrap_brokers = c_string(bootstrap)?;
-        let state = Arc::new(CallbackState::new(bootstrap, login, throttling));
+        let state =
+            Arc::new(CallbackState::new(bootstrap, properties.protocol(), login, throttling));
         // SAFETY: the client keeps the state until after it has destroyed the handle.
         let native = unsafe { create_handle(kind, properties, &state) }?;
         let detects_release =

@@ -179,7 +179,11 @@ impl NativeClient {
             self.poll(Duration::ZERO);
             self.check_authentication()?;
             if Instant::now() >= deadline {
-                return Err(error);
+                // The request's own transport error names neither a broker nor a cause.
+                return Err(match self.state.unresolved_error() {
+                    Some((_, cause)) if cause.code == error.code => cause,
+                    _ => error,
+                });
             }
             if error.code == Code::OperationTimedOut {
                 // A broker is connected but slow, so give the next attempt all the remaining time.

@@ -201,6 +201,7 @@ unsafe extern "C" fn on_request_sent(
 
     // Isolation also breaks each new connection, right after its ApiVersions request.
     if socket >= 0 && NetworkIsolation::cuts(&state.bootstrap) {
+        state.was_isolated.store(true, Ordering::Relaxed);
         // SAFETY: only the calling thread closes the socket, and this handle is never dropped.
         let socket = ManuallyDrop::new(unsafe { TcpStream::from_raw_fd(socket) });
         drop(socket.shutdown(Shutdown::Both));

@@ -188,16 +188,46 @@ fn check_auth_precheck(secured: &SecuredKafka, topic: &str) {
     assert_eq!(non_passing(&task(secured.sasl_ssl, over_tls(plain, &secured.authority))), []);
 }
 
-/// A protocol mismatch is indistinguishable from a connection failure, so it is retryable and the
-/// remedy mentions the protocol.
+/// A wrong protocol looks like a broken connection, so it is retryable. Both kinds of client name
+/// the likely cause and the value to set.
 fn check_protocol_mismatch(secured: &SecuredKafka) {
-    for (broker, security) in [
-        (at(secured.sasl_ssl), KafkaSecurity::default()),
-        (secured.kafka.bootstrap(), over_tls(KafkaSecurity::default(), &secured.authority)),
-    ] {
-        let topics = KafkaAdmin::new(&settings(broker, security)).expect("topics");
-        let fault = topics.count_brokers(Duration::from_secs(3)).expect_err("no answer");
-        assert_eq!(fault.kind, FaultKind::TargetUnreachable, "{fault:?}");
-        assert!(fault.remedy.text().contains("target.security.protocol"), "{fault:?}");
+    let (plaintext, login) = (KafkaSecurity::default(), sasl(SaslMechanism::Plain, PASSWORD));
+    let tls = over_tls(KafkaSecurity::default(), &secured.authority);
+    let cases = [
+        (at(secured.sasl_plaintext), &plaintext, "requires SASL", "sasl_plaintext"),
+        (at(secured.mutual), &plaintext, "requires TLS", "ssl"),
+        (at(secured.sasl_ssl), &plaintext, "requires TLS", "ssl"),
+        (at(secured.sasl_ssl), &login, "requires TLS", "ssl"),
+        (at(secured.sasl_ssl), &tls, "requires SASL", "sasl_ssl"),
+        (secured.kafka.bootstrap(), &tls, "has no TLS", "plaintext"),
+    ];
+    // Each client retries until its timeout, so the cases run at the same time.
+    std::thread::scope(|scope| {
+        for (broker, security, cause, protocol) in cases {
+            scope.spawn(move || {
+                let remedy = format!("set target.security.protocol to {protocol},");
+                for fault in connection_faults(&settings(broker.clone(), security.clone())) {
+                    assert_eq!(fault.kind, FaultKind::TargetUnreachable, "{fault:?}");
+                    assert!(fault.to_string().contains(&broker), "{fault:?}");
+                    assert!(fault.message.ends_with(cause), "{cause}: {fault:?}");
+                    assert!(fault.remedy.text().contains(&remedy), "{remedy}: {fault:?}");
+                }
+            });
+        }
+    });
+    for fault in connection_faults(&settings(secured.kafka.bootstrap(), login)) {
+        assert!(fault.remedy.text().contains("this listener has no SASL"), "{fault:?}");
     }
+}
+
+/// Returns the errors of a librdkafka client and of a client of the batch path.
+fn connection_faults(settings: &KafkaSettings) -> [Fault; 2] {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let admin = KafkaAdmin::new(settings).expect("topics");
+    let fallback = LibrdkafkaFallback::default();
+    let producer = BatchProducer::create(settings, &unique_name("id"), &fallback);
+    [
+        admin.count_brokers(TIMEOUT).expect_err("no answer"),
+        producer.expect("producer").init(TIMEOUT).expect_err("no answer"),
+    ]
 }
