@@ -11,6 +11,8 @@ pub mod topics;
 
 use std::collections::HashSet;
 
+pub use tidewire_shared::errors::plural::MAX_LISTED;
+use tidewire_shared::errors::plural::join_truncated;
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, SuggestedSetting};
 use tidewire_shared::{Fault, FaultKind, Problem, ProblemKind, Remedy, RetryClass};
 
@@ -117,8 +119,6 @@ impl PrecheckFinding {
     }
 }
 
-/// Maximum entries in an inline list, to keep reports readable.
-pub const MAX_LISTED: usize = 3;
 /// Maximum entries in a multi-line list.
 pub const MAX_LINES: usize = 5;
 
@@ -132,23 +132,28 @@ pub fn lines(entries: &[String]) -> String {
     join_truncated(entries, MAX_LINES, "\n")
 }
 
-/// Joins up to `MAX_LINES` distinct remedies into one, and appends the number omitted.
+/// Joins up to `MAX_LINES` distinct remedies into one, and appends the number omitted. Adjacent
+/// remedies that differ only in their command share a step.
 pub fn combined(remedies: &[Remedy]) -> Remedy {
     let mut seen = HashSet::new();
     let mut distinct = remedies.iter().filter(|remedy| !remedy.is_empty() && seen.insert(*remedy));
-    let first = distinct.by_ref().take(MAX_LINES).fold(Remedy::default(), Remedy::then);
+    let shown: Vec<Remedy> = distinct.by_ref().take(MAX_LINES).cloned().collect();
+    let steps = shown.chunk_by(is_same_step).map(|equal| match equal {
+        [only] => only.clone(),
+        _ => Remedy::merge(equal),
+    });
+    let first = steps.fold(Remedy::default(), Remedy::then);
     match distinct.count() {
         0 => first,
         more => first.then(format!("run the precheck again to see {more} more")),
     }
 }
 
-fn join_truncated(entries: &[String], limit: usize, separator: &str) -> String {
-    let first = entries.get(..limit).unwrap_or(entries).join(separator);
-    match entries.len().saturating_sub(limit) {
-        0 => first,
-        more => format!("{first}{separator}and {more} more"),
-    }
+/// Whether two remedies differ only in their single command. The commands of longer remedies may
+/// depend on each other, so they stay apart.
+fn is_same_step(first: &Remedy, second: &Remedy) -> bool {
+    first.prose() == second.prose()
+        && [first, second].iter().all(|remedy| remedy.all_commands().len() == 1)
 }
 
 #[cfg(test)]
@@ -164,5 +169,17 @@ mod tests {
         let twice: Vec<_> = many.iter().chain(&many).map(Remedy::from).collect();
         let steps = "1. t0\n2. t1\n3. t2\n4. t3\n5. t4\n6. run the precheck again to see 17 more";
         assert_eq!(combined(&twice).text(), steps);
+    }
+
+    #[test]
+    fn same_step_for_several_objects_is_worded_once() {
+        let grants = ["a", "b"].map(|table| Remedy::run("grant it", format!("GRANT {table};")));
+        assert_eq!(combined(&grants).to_string(), "grant it: `GRANT a;`, `GRANT b;`");
+
+        let reloaded = grants.map(|grant| grant.commands(["RELOAD;"]));
+        assert_eq!(
+            combined(&reloaded).all_commands(),
+            ["GRANT a;", "RELOAD;", "GRANT b;", "RELOAD;"]
+        );
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Remedy;
+use crate::{Fault, FaultKind, Remedy};
 
 pub use catalog::{ItemRule, item_rule, item_rules};
 
@@ -61,6 +61,26 @@ impl CheckItem {
     pub const NOT_RUN: &str = "precheck";
     /// The name of the item that a user overrides to share topics with other writers.
     pub const TOPIC_COLLISION: &str = "topic_collision";
+
+    /// Describes the finding as an error. What was found comes first, because it is the subject of
+    /// the message if a server or a secret could not be used.
+    #[must_use]
+    pub fn fault(&self) -> Fault {
+        let Self { name, found, message, remedy, .. } = self;
+        let finding = if found.is_empty() || found == name {
+            message.clone()
+        } else if found.contains('\n') {
+            format!("{message}: {}", found.replace('\n', "; "))
+        } else {
+            format!("{found}: {message}")
+        };
+        let fault = if name == Self::NOT_RUN {
+            Fault::new(FaultKind::Configuration, "precheck", format!("could not run: {finding}"))
+        } else {
+            Fault::new(FaultKind::Configuration, format!("precheck {name}"), finding)
+        };
+        fault.remedy(remedy)
+    }
 
     /// Whether the item prevents the task from starting.
     #[must_use]

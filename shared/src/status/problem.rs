@@ -1,5 +1,6 @@
 //! An entry in the list of what is wrong with a task (docs/guides/monitoring.md#problems).
 
+mod merge;
 mod objects;
 
 use std::fmt;
@@ -93,7 +94,7 @@ pub struct Problem {
     /// A machine-readable name of the cause, such as `SourceLogin`, `changes_rejected` or
     /// `target_quota`.
     pub cause: String,
-    /// What has the problem, such as `table public.orders` or `each of 10 tables`.
+    /// What has the problem, such as `table public.orders` or `each of 2 topics (carts, orders)`.
     pub object: String,
     /// The affected tables or source topics. Empty if the problem concerns the whole task.
     pub names: Vec<String>,

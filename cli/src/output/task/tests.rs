@@ -429,8 +429,9 @@ fn equal_errors_are_one_problem_with_every_command() {
     assert_eq!(view.problems.entries.len(), 1);
     let commands = |wide| state_table(&view, wide).matches("SET LOGGED").count();
     assert_eq!([commands(false), commands(true)], [10, 12]);
-    assert!(state_table(&view, false).contains("log TABLE (the first 10 of 12 commands)"));
-    assert!(task_list(&[view], false).contains("left out: each of 12 tables: is unlogged"));
+    assert!(state_table(&view, false).contains("log the table (the first 10 of 12 commands)"));
+    let tables = "each of 12 tables (public.t10, public.t11, public.t12, and 9 more)";
+    assert!(task_list(&[view], false).contains(&format!("left out: {tables}: is unlogged")));
 }
 
 #[test]

@@ -146,7 +146,7 @@ fn missing_acls_block_and_other_settings_are_listed() {
     task.start("shards: 1\nsyncAcls: true\nsyncGroups.match: [app]");
     target.create_topic("later", 6, &[]).unwrap();
     source.create_topic("later", 2, &[]).unwrap();
-    task.wait_for_problem("later has 6 partitions but the source has 2");
+    task.wait_for_problem("has 6 partitions but the source has 2");
 
     let (findings, report) = blocking_findings(&task, "");
     assert_eq!(findings, json!({"acls:User:reader": null, "acls:User:writer": null}));

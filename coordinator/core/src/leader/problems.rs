@@ -328,13 +328,7 @@ fn failed_items(
     kind: ProblemKind,
 ) -> impl Iterator<Item = (&CheckItem, Problem)> {
     report.items.iter().filter(|item| item.blocks()).map(move |item| {
-        let CheckItem { name, found, message, remedy, .. } = item;
-        let message = format!("{message} (found: {})", found.replace('\n', ", "));
-        let fault = Fault::new(FaultKind::Configuration, format!("precheck {name}"), message)
-            .remedy(remedy);
-        (
-            item,
-            Problem { since_ms: Some(report.at_ms), ..Problem::new(kind, fault).caused_by(name) },
-        )
+        let problem = Problem::new(kind, item.fault()).caused_by(&item.name);
+        (item, Problem { since_ms: Some(report.at_ms), ..problem })
     })
 }

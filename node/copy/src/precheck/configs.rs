@@ -59,9 +59,9 @@ pub fn setting_warnings(
     {
         problems.push(SettingProblem::warn(
             format!(
-                "{} has {target_partitions} partitions but the source has {}: producers that move to it will \
-                 assign keys to other partitions",
-                copied.target, copied.source.partitions
+                "has {target_partitions} partitions but the source has {}: producers that move to \
+                 it will assign keys to other partitions",
+                copied.source.partitions
             ),
             "recreate the target topic with as many partitions as its source, and rewind the topic",
         ));
@@ -119,7 +119,10 @@ fn check_existing(
     copy: &CopyTopicFacts,
 ) -> Vec<SettingProblem> {
     let name = &copied.target;
-    let mut problems = record_problems(context.task, name, original, copy);
+    let mut problems: Vec<_> = record_problems(context.task, name, original, copy)
+        .into_iter()
+        .map(|problem| SettingProblem { what: format!("{name} {}", problem.what), ..problem })
+        .collect();
     problems
         .extend(original.and_then(|original| longer_retention(context.task, name, original, copy)));
     let needed = copy.number("min.insync.replicas").unwrap_or(1);
@@ -148,7 +151,8 @@ fn allows_unclean_election(topic: &CopyTopicFacts) -> bool {
     topic.setting(UNCLEAN).is_some_and(|setting| setting.value == "true")
 }
 
-/// Reports settings under which the target topic would reject, alter or remove records.
+/// Reports settings under which the target topic would reject, alter or remove records. Each
+/// text lacks its subject, which is the target topic.
 fn record_problems(
     task: &KafkaTask,
     name: &str,
@@ -158,17 +162,16 @@ fn record_problems(
     let mut problems = Vec::new();
     if uses_log_append_time(copy) {
         problems.push(SettingProblem::warn(
-            format!(
-                "{name} has message.timestamp.type LogAppendTime: record timestamps are \
-                 overwritten"
-            ),
+            "has message.timestamp.type LogAppendTime: record timestamps are overwritten"
+                .to_owned(),
             alter(task, name, "message.timestamp.type=CreateTime"),
         ));
     }
     let Some(original) = original else { return problems };
     if [original, copy].iter().any(|topic| topic.setting("cleanup.policy").is_none()) {
         problems.push(SettingProblem::warn(
-            format!("{name} may retain less than the source: the brokers do not report the settings of both topics"),
+            "may retain less than the source: the brokers do not report the settings of both topics"
+                .to_owned(),
             "compare their cleanup.policy and retention yourself, or grant the task's user DescribeConfigs",
         ));
     }
@@ -195,8 +198,7 @@ fn policy_problem(
         return None;
     }
 
-    let what =
-        format!("{name} has cleanup.policy {} but the source has {}", target.value, source.value);
+    let what = format!("has cleanup.policy {} but the source has {}", target.value, source.value);
     // kafka-configs.sh requires brackets around comma-separated values.
     let remedy = alter(task, name, &format!("cleanup.policy=[{}]", source.value));
     match (compacts(&source.value), compacts(&target.value)) {
@@ -231,9 +233,9 @@ fn retention_problems(
         }
         let what = if name == RETENTION {
             let [present, needed] = [present, needed].map(format_duration);
-            format!("{topic} has shorter retention ({present}) than the source ({needed})")
+            format!("has shorter retention ({present}) than the source ({needed})")
         } else {
-            format!("{topic} has {name} {present} but the source has {needed}")
+            format!("has {name} {present} but the source has {needed}")
         };
         problems.push(SettingProblem::warn(what, alter(task, topic, &format!("{name}={needed}"))));
     }
@@ -299,7 +301,7 @@ fn timestamp_problems(
     {
         problems.push(SettingProblem::warn(
             format!(
-                "{name} refuses timestamps more than {} in the future, but the source accepts \
+                "refuses timestamps more than {} in the future, but the source accepts \
                  them: such a record blocks its partition",
                 format_duration(target_ms)
             ),
@@ -315,7 +317,7 @@ fn timestamp_problems(
     {
         problems.push(SettingProblem::warn(
             format!(
-                "{name} refuses records older than {}, but source retention is {}: such a record \
+                "refuses records older than {}, but source retention is {}: such a record \
                  blocks its partition",
                 format_duration(target_ms),
                 format_duration(retention_ms.unwrap_or(-1))
@@ -395,7 +397,7 @@ fn check_planned(
 
     problems.extend(record_problems(task, name, Some(original), &predicted).into_iter().map(
         |problem| SettingProblem {
-            what: format!("{}, once it is created", problem.what),
+            what: format!("once it is created, {name} {}", problem.what),
             remedy: for_planned_topic(&problem.remedy),
             ..problem
         },

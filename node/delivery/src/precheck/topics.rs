@@ -69,7 +69,8 @@ pub fn blocked_reason(health: &PartitionHealth, needed: u32, replicas: u32) -> O
     let PartitionHealth { topic, leaderless, least_in_sync } = health;
     if !leaderless.is_empty() {
         let which: Vec<_> = leaderless.iter().map(ToString::to_string).collect();
-        return Some(format!("{topic}: no leader for partitions {}", listed(&which, ", ")));
+        let plural = if which.len() == 1 { "" } else { "s" };
+        return Some(format!("{topic}: no leader for partition{plural} {}", listed(&which, ", ")));
     }
     let least = least_in_sync.filter(|least| *least < needed && needed <= replicas)?;
     Some(format!(
@@ -151,7 +152,7 @@ pub fn topics_command(brokers: &[String], arguments: &str) -> String {
 /// Returns the step that changes a setting of a topic. `setting` has the form `name=value`.
 pub fn alter_config(brokers: &[String], topic: &str, setting: &str) -> Remedy {
     let command = alter_config_command(brokers, topic, &shell_word(setting));
-    Remedy::run(format!("change the setting of {topic}"), command)
+    Remedy::run("change the topic's setting", command)
 }
 
 /// Returns the command that changes settings of a topic. `setting` must be a shell word.

@@ -61,3 +61,27 @@ fn every_item_has_one_rule() {
     }
     assert_eq!(item_rule("wal_levle"), None);
 }
+
+#[test]
+fn finding_has_a_subject_and_no_doubled_word() {
+    let printed = |name: &str, found: &str, message: &str| {
+        let [name, found, message] = [name, found, message].map(str::to_owned);
+        CheckItem { name, found, message, ..item(CheckResult::Fail, false) }.fault().to_string()
+    };
+    assert_eq!(
+        printed(CheckItem::NOT_RUN, "file /etc/pw", "is not allowed"),
+        "precheck: could not run: file /etc/pw: is not allowed"
+    );
+    assert_eq!(
+        printed(CheckItem::NOT_RUN, "precheck", "the thread panicked"),
+        "precheck: could not run: the thread panicked"
+    );
+    assert_eq!(
+        printed("source_connect", "db:5432", "refused the connection"),
+        "precheck source_connect: db:5432: refused the connection"
+    );
+    assert_eq!(
+        printed("tables_logged", "a is unlogged\nb is foreign", "changes would be lost"),
+        "precheck tables_logged: changes would be lost: a is unlogged; b is foreign"
+    );
+}

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use super::merge::{each_of, merge_equal};
 use super::{Problem, ProblemKind};
 use crate::documents::spec::{Delivery, PostgresTask};
 use crate::status::table_warning::table_flags;
@@ -192,92 +193,8 @@ fn with_shared_commands(
         return parts.pop();
     }
 
-    let object = format!("each of {} tables", tables.len());
-    let names = tables.iter().map(|table| table.name.clone()).collect();
+    let names: Vec<_> = tables.iter().map(|table| table.name.clone()).collect();
+    let object = each_of(&names, "table");
     let remedy = Remedy::merge(parts.iter().map(|part| &part.remedy));
     Some(Problem { object, names, remedy, ..parts.pop()? })
-}
-
-/// What the problem of one table or topic says, without its name and its commands.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Wording {
-    kind: ProblemKind,
-    cause: String,
-    object: String,
-    message: String,
-    remedy: String,
-}
-
-impl Wording {
-    fn of(problem: &Problem, noun: &str) -> Self {
-        Self {
-            kind: problem.kind,
-            cause: problem.cause.clone(),
-            object: without_name(&problem.object, problem, noun),
-            message: without_name(&problem.message, problem, noun),
-            remedy: without_name(problem.remedy.prose().text(), problem, noun),
-        }
-    }
-}
-
-/// Replaces the name of the problem's table or topic in `text` with `TABLE` or `TOPIC`, where it is
-/// a whole word.
-fn without_name(text: &str, problem: &Problem, noun: &str) -> String {
-    let [name] = problem.names.as_slice() else { return text.to_owned() };
-
-    let mut replaced = String::new();
-    let mut parts = text.split(name.as_str()).peekable();
-    while let Some(before) = parts.next() {
-        replaced.push_str(before);
-        match parts.peek() {
-            Some(after)
-                if before.ends_with(is_part_of_name) || after.starts_with(is_part_of_name) =>
-            {
-                replaced.push_str(name);
-            }
-            Some(_) => replaced.push_str(&noun.to_uppercase()),
-            None => {}
-        }
-    }
-    replaced
-}
-
-fn is_part_of_name(character: char) -> bool {
-    character.is_alphanumeric() || "_.-".contains(character)
-}
-
-/// Replaces the problems that differ only in their table or topic with one problem for all of them.
-/// `noun` is `table` or `topic`.
-fn merge_equal(mut problems: Vec<Problem>, noun: &str) -> Vec<Problem> {
-    problems.sort_by(|a, b| a.names.cmp(&b.names));
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for problem in problems {
-        groups.entry(Wording::of(&problem, noun)).or_default().push(problem);
-    }
-    groups.into_iter().filter_map(|(wording, group)| merge_group(wording, group, noun)).collect()
-}
-
-/// Combines problems that have the same `wording`, and are sorted by name. Repeated reports about
-/// one table or topic count once.
-fn merge_group(wording: Wording, mut group: Vec<Problem>, noun: &str) -> Option<Problem> {
-    group.dedup_by(|a, b| a.names == b.names);
-    if group.len() == 1 {
-        return group.pop();
-    }
-
-    let each = format!("each of {} {noun}s", group.len());
-    let unnamed = noun.to_uppercase();
-    let object = if wording.object == format!("{noun} {unnamed}") {
-        each
-    } else {
-        format!("{}, for {each}", wording.object)
-    };
-
-    let reworded: Vec<_> = group
-        .iter()
-        .map(|problem| problem.remedy.reworded(|text| without_name(text, problem, noun)))
-        .collect();
-    let remedy = Remedy::merge(&reworded);
-    let names = group.iter().flat_map(|problem| problem.names.clone()).collect();
-    Some(Problem { object, names, message: wording.message, remedy, ..group.pop()? })
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidewire_shared::documents::alert::When;
-use tidewire_shared::status::precheck::CheckResult;
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{Fault, FaultKind, Health, Phase, ProblemKind, TaskId};
 
 use crate::leader::delay::DelayBasis;
@@ -105,6 +105,9 @@ fn precheck_error(task: &Task) -> Option<Fault> {
     let checks = &task.precheck()?.items;
     let failed: Vec<_> = checks.iter().filter(|check| check.result == CheckResult::Fail).collect();
     let first = failed.first()?;
+    if first.name == CheckItem::NOT_RUN {
+        return Some(first.fault());
+    }
     let names: Vec<&str> = failed.iter().map(|check| check.name.as_str()).collect();
     let message = format!("failed checks: {}", names.join(", "));
     Some(Fault::new(FaultKind::Configuration, "precheck", message).remedy(first.remedy.clone()))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_delivery::precheck::{MAX_LISTED, PrecheckFinding, listed};
 use tidewire_shared::documents::spec::{HeartbeatMode, Managed, PostgresTask, TableName};
-use tidewire_shared::{ByteSize, Period, Remedy};
+use tidewire_shared::{ByteSize, Period, Remedy, counted};
 
 use super::connector::{IMPORT_REMEDY, repeats_connector};
 use super::{RELOAD, SourceInput};
@@ -232,7 +232,7 @@ pub(super) fn slots_on_database(
         );
     }
     if tasks.is_empty() {
-        return PrecheckFinding::pass(format!("{} other logical slots", slots.len()));
+        return PrecheckFinding::pass(counted(slots.len(), "other logical slot"));
     }
     PrecheckFinding::warn(
         listed(&tasks, ", "),

@@ -130,7 +130,7 @@ pub(super) fn keyed(
         return super::records::completeness(input, observed);
     }
 
-    let harm = "publishing such tables would make the application's UPDATE and DELETE fail";
+    let harm = "starting the task would break the application's writes";
     let loss =
         "the key, partition or row filter result of an UPDATE or DELETE could not be determined";
     let message = match problems

@@ -209,7 +209,10 @@ fn exist(input: &TargetInput<'_>) -> PrecheckFinding {
         return PrecheckFinding::pass(match to_create {
             0 => counted(required_topics.len(), "topic"),
             to_create => {
-                format!("{} exist, {to_create} will be created", required_topics.len() - to_create)
+                format!(
+                    "{to_create} of {} will be created",
+                    counted(required_topics.len(), "topic")
+                )
             }
         });
     }

@@ -71,7 +71,7 @@ pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> Prechec
     let mut problems = Vec::new();
     let mut counts = Vec::new();
     for topic in facts.existing_topics() {
-        counts.push(format!("{} {}", topic.name, topic.partitions));
+        counts.push(format!("{} has {}", topic.name, counted(topic.partitions, "partition")));
         let health = facts.health.iter().find(|health| health.topic == topic.name);
         problems.extend(health.and_then(|health| {
             blocked_reason(health, topic.min_insync_replicas, topic.replication_factor)

@@ -189,3 +189,29 @@ fn unknown_excluded_setting_warns(check: &Check) {
     });
     item.finds(": retention.sm");
 }
+
+#[test]
+fn equal_warnings_of_renamed_topics_are_one_problem_that_names_them() {
+    let task = tidewire_samples::kafka_task();
+    let warnings = ["orders", "payments"].map(|name| {
+        let id = tidewire_shared::TopicId::UNKNOWN;
+        let source = crate::SourceTopic { name: name.into(), id, partitions: 1, replicas: 1 };
+        let copied = crate::CopiedTopic { source, target: format!("dr.{name}") };
+        let [original, copy] =
+            ["7200000", "3600000"].map(|ms| Ok(settings(&[("retention.ms", ms)])));
+        crate::precheck::setting_warnings(&task, &copied, None, original, copy)
+    });
+    let problems = |count: usize| {
+        tidewire_shared::status::problem::topic_problems(warnings[..count].iter().flatten())
+    };
+
+    let message = "has shorter retention (1h) than the source (2h)";
+    assert_eq!(problems(1)[0].to_string(), format!("copy of topic orders: {message}"));
+    let both = problems(2);
+    assert_eq!(both.len(), 1);
+    assert_eq!(
+        both[0].to_string(),
+        format!("copy of each of 2 topics (orders, payments): {message}")
+    );
+    assert!(both[0].remedy.all_commands()[1].contains("--entity-name dr.payments "));
+}
