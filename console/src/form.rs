@@ -1,12 +1,14 @@
 //! Forms that edit a [`EditableDocument`].
 //!
-//! A page lists its [`FormField`]s with their labels. Choices, defaults, help texts, dependencies
-//! between fields and all validation come from the document's schema. `input` converts between a
-//! key's value and what the browser shows, and `view` renders the fields with their problems.
+//! A page lists its [`FormField`]s with their labels. Choices, defaults, dependencies between
+//! fields and all validation come from the document's schema. `hints` has the text below each
+//! field, `input` converts between a key's value and what the browser shows, and `view` renders the
+//! fields with their problems.
 
+mod hints;
 mod input;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod view;
 
 use tidewire_shared::documents::key_path::is_within;
@@ -56,8 +58,8 @@ pub(crate) struct FormField {
     pub(crate) path: String,
     label: &'static str,
     pub(crate) control: FormControl,
-    /// Replaces the schema's description.
-    help: Option<&'static str>,
+    /// Whether the field is read-only because the task has run.
+    is_locked: bool,
     required: bool,
     /// A choice of the schema that this form does not offer.
     omitted: Option<&'static str>,
@@ -68,17 +70,20 @@ pub(crate) fn field(
     label: &'static str,
     control: FormControl,
 ) -> FormField {
-    FormField { path: path.into(), label, control, help: None, required: false, omitted: None }
+    FormField {
+        path: path.into(),
+        label,
+        control,
+        is_locked: false,
+        required: false,
+        omitted: None,
+    }
 }
 
 impl FormField {
     /// Stores an empty input as an empty value, so that validation reports it at this field.
     pub(crate) fn required(self) -> Self {
         Self { required: true, ..self }
-    }
-
-    pub(crate) fn help(self, help: &'static str) -> Self {
-        Self { help: Some(help), ..self }
     }
 
     pub(crate) fn without(self, choice: &'static str) -> Self {
@@ -156,7 +161,7 @@ pub(crate) fn lock(mut groups: Vec<FieldGroup>, immutable: &[String]) -> Vec<Fie
     for field in groups.iter_mut().flat_map(|group| &mut group.fields) {
         if immutable.iter().any(|key| is_within(&field.path, key)) {
             field.control = FormControl::Fixed;
-            field.help = Some("Cannot change after the task has run.");
+            field.is_locked = true;
         }
     }
     groups

@@ -1,4 +1,4 @@
-//! Tests how submitted forms change a document.
+//! Tests how submitted forms change a document, and the hints that forms show.
 
 use serde_json::json;
 
@@ -148,4 +148,81 @@ fn stored_password_is_replaced_in_a_masked_field_and_never_repeated() {
     let html =
         submit(&mut document, &fields, &[("password", "secret"), ("password:value", "Hunter 2!")]);
     assert!(html.contains("error:password") && !html.contains("Hunter"), "{html}");
+}
+
+/// Asserts that every field of a form has a hint, or else each of its choices.
+pub(crate) fn assert_hints(groups: Vec<FieldGroup>, document: &EditableDocument) {
+    for field in groups.iter().flat_map(|group| &group.fields) {
+        match field.control {
+            // The labels name a connection, the source of a secret, or a codec.
+            FormControl::OneOf(_) | Secret => {}
+            Select if field.path == "target.compression" => {}
+            Select | Cards => {
+                for variant in document.key(&field.path).unwrap().variants() {
+                    let key = format!("{}={}", field.path, variant.name);
+                    assert_readable(&key, field.choice_hint(document, &variant.name));
+                }
+            }
+            _ => assert_readable(&field.path, &field.hint(document)),
+        }
+    }
+    let html = FormView::new(groups, document, &Params::default(), &[]).to_string();
+    assert!(!html.contains('`'), "{html}");
+}
+
+/// Returns the key and the text of each hint.
+fn all_hints() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let lines = hints::HINTS.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|line| line.split_once(": ").unwrap())
+}
+
+/// Asserts that a hint has the form of sentences, and uses none of a document's own words.
+fn assert_readable(key: &str, hint: &str) {
+    assert!(hint.starts_with(char::is_uppercase) && hint.ends_with('.'), "{key}: {hint}");
+    assert!(hint.split(' ').count() >= 4, "{key}: {hint}");
+    for fragment in ["Whether ", "How ", "What ", "At most ", "Requires ", "Like ", "Optional"] {
+        assert!(!hint.split(". ").any(|sentence| sentence.starts_with(fragment)), "{key}: {hint}");
+    }
+
+    let parts: Vec<_> = hint.split('`').collect();
+    assert!(!parts.len().is_multiple_of(2), "{key}: {hint}");
+    for code in parts.iter().skip(1).step_by(2) {
+        let is_key = all_hints().any(|(other, _)| {
+            let path = other.split('=').next().unwrap();
+            path == *code || path.split('.').any(|name| name == *code)
+        });
+        assert!(!is_key, "{key} names the key {code}");
+    }
+    for word in parts.iter().step_by(2).flat_map(|prose| prose.split(' ')) {
+        let is_camel_case =
+            word.starts_with(char::is_lowercase) && word.contains(char::is_uppercase);
+        assert!(!is_camel_case && !word.contains(['_', '/']), "{key} has the word {word}");
+    }
+}
+
+#[test]
+fn every_hint_is_readable_and_belongs_to_a_key() {
+    for (key, hint) in all_hints() {
+        assert_readable(key, hint);
+
+        let in_any_kind = key.rsplit('/').next().unwrap();
+        let (path, choice) = in_any_kind.split_once('=').unwrap_or((in_any_kind, ""));
+        let exists = tidewire_document::KINDS.iter().any(|kind| {
+            let document = EditableDocument::new(kind);
+            let schema = document.key(path).or_else(|| document.key(&format!("security.{path}")));
+            schema.is_some_and(|schema| {
+                choice.is_empty() || schema.variants().iter().any(|variant| variant.name == choice)
+            })
+        });
+        assert!(exists, "no document has {key}");
+    }
+    for [source, _, hint] in view::SECRET_SOURCES {
+        assert_readable(source, hint);
+    }
+}
+
+#[test]
+fn hint_ends_with_the_allowed_range() {
+    let hint = field("retry.other", "", Text).hint(&EditableDocument::new("kafka_to_kafka"));
+    assert!(hint.ends_with("failed connections. The range is 1m to 24h."), "{hint}");
 }

@@ -3,7 +3,7 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 use serde_json::Value;
-use tidewire_document::{DocumentProblem, KeySchema};
+use tidewire_document::DocumentProblem;
 use tidewire_shared::documents::key_path::is_within;
 
 use super::input::{FieldInput, INLINE, NEW_SECRET, NO_SECRET, OFFSETS, STORED};
@@ -13,20 +13,12 @@ use crate::format::FormatText;
 use crate::params::Params;
 
 /// The choices of a secret: value, label and description.
-const SECRET_SOURCES: [[&str; 3]; 5] = [
-    [NEW_SECRET, "New value", "Stored encrypted, and never shown again."],
-    [STORED, "Stored secret", "The name of a secret on the Secrets page."],
-    ["env", "Environment variable", "The name of a variable that the servers may read."],
-    ["file", "File", "The path of a file that the servers may read."],
-    [INLINE, "Unencrypted value", "Saved in plain text in the coordinators' log."],
-];
-/// Examples for the variants whose syntax is not obvious.
-const SYNTAX: [(&str, &str); 2] = [
-    (
-        OFFSETS,
-        "One `TOPIC/PARTITION=OFFSET` per partition, separated by commas. Unlisted partitions start at their oldest record.",
-    ),
-    ("timestamp", "The first record at or after a time such as `2026-01-01T00:00:00Z`."),
+pub(super) const SECRET_SOURCES: [[&str; 3]; 5] = [
+    [NEW_SECRET, "New value", "Enter the value. It is stored encrypted, and never shown again."],
+    [STORED, "Stored secret", "Enter the name of a secret on the Secrets page."],
+    ["env", "Environment variable", "Enter the name of a variable that the servers may read."],
+    ["file", "File", "Enter the path of a file that the servers may read."],
+    [INLINE, "Unencrypted value", "The value is saved in plain text in the coordinators' log."],
 ];
 
 /// The fields of a form. The page supplies the `form` element and the buttons.
@@ -113,8 +105,6 @@ impl FieldView {
             chosen = submitted.all(&field.path);
         }
 
-        let key = document.key(&field.path);
-        let key = key.as_ref();
         let hint = match document.default(&field.path) {
             _ if field.is_secret() && document.get(&field.path).is_some() => "Unchanged".to_owned(),
             _ if field.control == FormControl::Map => "name=value".to_owned(),
@@ -124,20 +114,7 @@ impl FieldView {
             _ => String::new(),
         };
 
-        let help = match (field.help, &field.control) {
-            (Some(help), _) => help.to_owned(),
-            // The options describe themselves.
-            (
-                None,
-                FormControl::Select
-                | FormControl::Cards
-                | FormControl::OneOf(_)
-                | FormControl::Secret,
-            ) => String::new(),
-            (None, _) => key.map(KeySchema::description).unwrap_or_default(),
-        };
-
-        let mut options = options(&field, key, &chosen);
+        let mut options = options(&field, document, &chosen);
         options.retain(|option| Some(option.value.as_str()) != field.omitted);
         if !document.text(&format!("{}.{STORED}", field.path)).is_empty()
             && let Some(option) = options.iter_mut().find(|option| option.value == NEW_SECRET)
@@ -150,7 +127,7 @@ impl FieldView {
             text_name: field.text_name(),
             text,
             hint,
-            help,
+            help: field.hint(document),
             options,
             is_checked: !chosen.is_empty(),
             shown_default,
@@ -195,7 +172,8 @@ impl FieldView {
 }
 
 /// Returns a field's options, with those in `chosen` selected.
-fn options(field: &FormField, key: Option<&KeySchema>, chosen: &[String]) -> Vec<OptionView> {
+fn options(field: &FormField, document: &EditableDocument, chosen: &[String]) -> Vec<OptionView> {
+    let variants = document.key(&field.path).map(|key| key.variants()).unwrap_or_default();
     let option = |value: &str, label: &str, description: &str, input| OptionView {
         value: value.to_owned(),
         label: label.to_owned(),
@@ -213,29 +191,19 @@ fn options(field: &FormField, key: Option<&KeySchema>, chosen: &[String]) -> Vec
                 option(value, label, description, if is_hidden { "password" } else { "text" })
             });
             let none = (!field.required).then(|| option(NO_SECRET, "None", "", ""));
-            let variants = key.map(KeySchema::variants).unwrap_or_default();
             let tokens = TOKEN_SOURCES
                 .into_iter()
                 .zip(["OAuth token", "AWS IAM token"])
-                .filter_map(|(name, label)| {
-                    Some(option(
-                        name,
-                        label,
-                        &variants.iter().find(|variant| variant.name == name)?.description,
-                        "",
-                    ))
-                });
+                .filter(|(name, _)| variants.iter().any(|variant| variant.name == *name))
+                .map(|(name, label)| option(name, label, field.choice_hint(document, name), ""));
             sources.into_iter().chain(tokens).chain(none).collect()
         }
         _ => {
-            let variants = key.map(KeySchema::variants).unwrap_or_default();
             let options = variants.iter().map(|variant| {
-                let syntax = SYNTAX.iter().find(|(name, _)| *name == variant.name);
-                let description = syntax.map_or(&*variant.description, |(_, syntax)| syntax);
                 option(
                     &variant.name,
                     &variant.name.label(),
-                    description,
+                    field.choice_hint(document, &variant.name),
                     if variant.has_value { "text" } else { "" },
                 )
             });

@@ -15,8 +15,6 @@ pub struct KeySchema(Value);
 pub struct Variant {
     /// The keyword, or the only key of the mapping.
     pub name: String,
-    /// What the variant means.
-    pub description: String,
     /// Whether the variant is a mapping, such as `{lsn: 0/16B3748}`, rather than a keyword.
     pub has_value: bool,
 }
@@ -37,13 +35,11 @@ impl KeySchema {
         children.find(|(key, _)| *key == name).map(|(_, schema)| Self(schema.clone()))
     }
 
-    /// Returns the description, with the allowed range if there is one. Backticks enclose code.
+    /// Returns the lowest and the highest value of a duration or size.
     #[must_use]
-    pub fn description(&self) -> String {
-        let range =
-            self.0.get(RANGE).and_then(|range| range["min"].as_str().zip(range["max"].as_str()));
-        let range = range.map(|(min, max)| format!(" From {min} to {max}."));
-        description(&self.0) + &range.unwrap_or_default()
+    pub fn range(&self) -> Option<(String, String)> {
+        let range = self.0.get(RANGE)?;
+        Some((range["min"].as_str()?.to_owned(), range["max"].as_str()?.to_owned()))
     }
 
     /// Returns the default as a document would write it.
@@ -87,11 +83,7 @@ fn variant_of(leaf: &Value) -> Option<Variant> {
         (None, [(key, _)]) => (*key, true),
         _ => return None,
     };
-    Some(Variant { name: name.to_owned(), description: description(leaf), has_value })
-}
-
-fn description(schema: &Value) -> String {
-    schema["description"].as_str().unwrap_or_default().replace('\n', " ")
+    Some(Variant { name: name.to_owned(), has_value })
 }
 
 #[cfg(test)]
@@ -110,7 +102,7 @@ mod tests {
             key("objects[3].topic").unwrap().default().unwrap(),
             "{database}.{schema}.{table}"
         );
-        assert!(key("retry.connection").unwrap().description().ends_with("From 10m to 24h."));
+        assert_eq!(key("retry.connection").unwrap().range(), Some(("10m".into(), "24h".into())));
         assert_eq!(
             key("format.decimal").unwrap().only_with(),
             Some(("type", vec!["debezium_json"]))

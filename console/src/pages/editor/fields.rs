@@ -7,7 +7,7 @@ use crate::form::{FieldGroup, FormField, field, group};
 pub(super) fn groups(kind: &str, is_new: bool) -> Option<Vec<FieldGroup>> {
     let names = [
         field("name", "Name", if is_new { Text } else { Fixed }).required(),
-        field("displayName", "Display name", Text).help("Optional, in any language."),
+        field("displayName", "Display name", Text),
     ];
     let mut groups = match kind {
         "postgres_connection" => postgres(),
@@ -78,8 +78,7 @@ fn token_sources(section: &str) -> [FormField; 11] {
         field("oauth.token", "Token, in place of an endpoint", Secret),
         field("awsIam.region", "Region", Text).required(),
         field("awsIam.role", "Role", Text),
-        field("awsIam.accessKeyId", "Access key ID", Secret)
-            .help("Without a key, nodes use their own identity if they allow that."),
+        field("awsIam.accessKeyId", "Access key ID", Secret),
         field("awsIam.secretAccessKey", "Secret access key", Secret),
         field("awsIam.sessionToken", "Session token", Secret),
     ]
@@ -105,4 +104,18 @@ fn mail() -> Vec<FieldGroup> {
         field("ca", "CA certificate", Pem),
     ];
     vec![group("Message", addresses), group("Server", server)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::EditableDocument;
+    use crate::form::tests::assert_hints;
+
+    #[test]
+    fn every_field_has_a_hint() {
+        for kind in ["postgres_connection", "kafka_connection", "webhook_channel", "mail_channel"] {
+            assert_hints(groups(kind, true).unwrap(), &EditableDocument::new(kind));
+        }
+    }
 }

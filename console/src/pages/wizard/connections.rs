@@ -65,9 +65,8 @@ impl ConnectionKind {
 fn name_fields(draft: &WizardDraft) -> Vec<FieldGroup> {
     let control = if draft.base.is_some() { FormControl::Fixed } else { FormControl::Text };
     let display_name = field("displayName", "Display name", FormControl::Text);
-    let name =
-        field("name", "Task name", control).help("Up to 64 characters from a-z, 0-9 and `-`.");
-    vec![group("", [name.required(), display_name.help("Optional, in any language.")])]
+    let name = field("name", "Task name", control);
+    vec![group("", [name.required(), display_name])]
 }
 
 /// Returns the fields that choose one side's connection, or `None` if the task has its own
@@ -180,4 +179,21 @@ pub(super) async fn check_name(
             found(ReportedTask::fetch(cx, name.as_str()).await)?.map(|task| task.reported.name);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::EditableDocument;
+    use crate::form::tests::assert_hints;
+    use crate::pages::wizard::KINDS;
+
+    #[test]
+    fn every_field_has_a_hint() {
+        for kind in KINDS {
+            let draft = WizardDraft::new(EditableDocument::new(kind), None);
+            assert_hints(name_fields(&draft), &draft.document);
+            assert_hints(side_fields(&draft, TaskSide::Source, &[]).unwrap(), &draft.document);
+        }
+    }
 }

@@ -64,8 +64,7 @@ fn creation_fields(draft: &WizardDraft) -> Vec<FieldGroup> {
         field("target.createTopics.raiseSizeLimit", "Raise the size limit", FormControl::Checkbox),
     ];
     let enabled =
-        field("target.createTopics.enabled", "Create missing topics", FormControl::Checkbox)
-            .help("Otherwise every target topic must exist before the task starts.");
+        field("target.createTopics.enabled", "Create missing topics", FormControl::Checkbox);
     let fields = [enabled].into_iter().chain(fields);
     Vec::from_iter((!draft.is_copy()).then(|| group("Topic creation", fields)))
 }
@@ -137,13 +136,11 @@ fn rule_fields(
 fn mask_fields(rule: &str, mask: usize) -> [FormField; 5] {
     let key = |key, label, control| field(format!("{rule}.masks[{mask}].{key}"), label, control);
     [
-        key("columns", "Masked columns", FormControl::List)
-            .help("Set one of the last three fields. Empty all fields to remove the mask."),
+        key("columns", "Masked columns", FormControl::List),
         key("matching", "Or those that match", FormControl::List),
         key("replace", "Replace with", FormControl::Text),
         key("truncate", "Or keep characters", FormControl::Number),
-        key("hash.salt.secret", "Or hash with the salt in", FormControl::Text)
-            .help("The name of a stored secret. Each value becomes its SHA-256 digest."),
+        key("hash.salt.secret", "Or hash with the salt in", FormControl::Text),
     ]
 }
 
@@ -288,4 +285,20 @@ pub(super) fn customize(cx: &RequestContext, draft: &mut WizardDraft) -> Option<
 
 fn rule_path(cx: &RequestContext, rule: usize) -> String {
     format!("{}/{rule}", WizardStep::Mapping.path(&cx.name()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::form::tests::assert_hints;
+    use crate::pages::wizard::KINDS;
+
+    #[test]
+    fn every_field_has_a_hint() {
+        for kind in KINDS {
+            let draft = WizardDraft::new(EditableDocument::new(kind), None);
+            assert_hints(creation_fields(&draft), &draft.document);
+            assert_hints(rule_fields(&draft, 0, &["/.*/".to_owned()], false), &draft.document);
+        }
+    }
 }

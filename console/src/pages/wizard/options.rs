@@ -51,8 +51,7 @@ fn cdc_groups(is_new: bool) -> (Vec<FieldGroup>, FieldGroup) {
     let records = [
         field("format.type", "Format", Cards),
         field("partition", "Partition policy", Cards),
-        field("schemaChanges.topic", "Topic for schema changes", Text)
-            .help("Leave empty to announce none."),
+        field("schemaChanges.topic", "Topic for schema changes", Text),
     ];
 
     let start = [
@@ -72,10 +71,8 @@ fn cdc_groups(is_new: bool) -> (Vec<FieldGroup>, FieldGroup) {
     ];
 
     let existing = [
-        field("source.slot.name", "Existing replication slot", Text)
-            .help("Leave empty to have Tidewire create and drop a slot."),
-        field("source.publication.name", "Existing publication", Text)
-            .help("Leave empty to have Tidewire maintain a publication."),
+        field("source.slot.name", "Existing replication slot", Text),
+        field("source.publication.name", "Existing publication", Text),
     ];
 
     let advanced = [
@@ -102,7 +99,6 @@ fn cdc_groups(is_new: bool) -> (Vec<FieldGroup>, FieldGroup) {
 }
 
 fn record_details() -> FieldGroup {
-    const ENCODINGS: &str = "`json`, `json_with_schema`, or `avro` with a schema registry.";
     let fields = [
         field("format.key", "Record key", Select),
         field("keyChange", "Updates that change the key", Select),
@@ -113,8 +109,8 @@ fn record_details() -> FieldGroup {
         field("format.extensionTypes", "Encode PostGIS and pgvector types", Checkbox),
         field("format.oracleTypes", "Encode the Oracle types of IvorySQL and orafce", Checkbox),
         field("format.keyColumns", "Key columns", List),
-        field("format.keyEncoding", "Encoding of keys", Text).help(ENCODINGS),
-        field("format.valueEncoding", "Encoding of values", Text).help(ENCODINGS),
+        field("format.keyEncoding", "Encoding of keys", Text),
+        field("format.valueEncoding", "Encoding of values", Text),
         field("format.schemaRegistry.url", "Schema registry", Text),
         field("format.schemaRegistry.register", "Register schemas", Checkbox),
         field("format.fieldNames", "Field names in Avro", Select),
@@ -165,4 +161,20 @@ pub(super) fn show(cx: &RequestContext, draft: &WizardDraft) -> PageResult {
 pub(super) fn submit(cx: &RequestContext, draft: &mut WizardDraft) -> Option<String> {
     form::apply(&groups(draft), &mut draft.document, &cx.params);
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::EditableDocument;
+    use crate::form::tests::assert_hints;
+    use crate::pages::wizard::KINDS;
+
+    #[test]
+    fn every_field_has_a_hint() {
+        for kind in KINDS {
+            let draft = WizardDraft::new(EditableDocument::new(kind), None);
+            assert_hints(groups(&draft), &draft.document);
+        }
+    }
 }
