@@ -94,11 +94,31 @@ impl EncodeError {
 
 impl From<EncodeError> for Fault {
     fn from(error: EncodeError) -> Self {
-        let table = error.table.as_ref().map_or_else(|| ".".to_owned(), TableName::to_string);
-        let object = format!(
-            "table {table} at {} change {} key hash {:08x}",
-            error.lsn, error.sequence, error.key_hash
-        );
+        let EncodeError { lsn, sequence, key_hash, .. } = error;
+        let object = match &error.table {
+            Some(table) => {
+                format!("table {table} at {lsn} change {sequence} key hash {key_hash:08x}")
+            }
+            None => format!("record at {lsn}"),
+        };
         Self::new(FaultKind::Encode, object, error.message).remedy(error.remedy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_without_a_table_names_only_its_position() {
+        let error = EncodeError {
+            table: None,
+            lsn: Lsn(0x16B),
+            sequence: 0,
+            key_hash: 0,
+            message: "is too large".to_owned(),
+            remedy: "",
+        };
+        assert_eq!(Fault::from(error).to_string(), "record at 0/16B: is too large");
     }
 }
