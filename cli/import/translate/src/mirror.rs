@@ -352,6 +352,13 @@ fn literal(expression: &str) -> Option<String> {
 fn topic_settings(translation: &mut ConnectorTranslation<'_>) {
     // MirrorMaker's default is 2. Its value -1 has no equivalent, so the key is then left unset.
     let replicas = translation.number::<i32>("replication.factor").unwrap_or(2);
+    if replicas == -1 {
+        translation.warn(
+            "with replication.factor=-1, MirrorMaker creates topics with the target brokers' \
+             default.replication.factor, but the task uses each source topic's replication \
+             factor; set `newTopics.replicationFactor` to keep the brokers' value",
+        );
+    }
     translation.set(
         "newTopics.replicationFactor",
         Some(replicas).filter(|count| *count != -1),

@@ -337,6 +337,15 @@ spec:
 }
 
 #[test]
+fn default_replication_factor_of_the_brokers_gets_a_warning() {
+    let warns = |factor: i32| {
+        let import = run(&format!("{MIRROR}replication.factor={factor}"), "3.7").unwrap();
+        import.warnings.iter().any(|warning| warning.contains("newTopics.replicationFactor"))
+    };
+    assert_eq!([warns(-1), warns(3)], [true, false]);
+}
+
+#[test]
 fn mirror_that_changes_records_is_refused() {
     let problems = refused(&format!(
         "{MIRROR}value.converter=org.apache.kafka.connect.json.JsonConverter\na->b.transforms=x"
