@@ -11,6 +11,7 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::{Fault, RetryClass};
 
 use super::{KafkaAdmin, OffsetSpec, tuning};
+use crate::config::AclTarget;
 use crate::fault::KafkaError;
 use crate::ffi::{AdminMode, AlteredTopics, ConfigChanges, NewTopic, TopicConfig};
 
@@ -139,7 +140,9 @@ impl KafkaAdmin {
             }
             progress(outcomes.len(), total)?;
             let result = self.create_with_fallbacks(plans, mode, timeout);
-            outcomes.extend(result.map_err(|error| self.admin_error(CREATE, &error, None))?);
+            let names: Vec<&str> = plans.iter().map(|plan| plan.name.as_str()).collect();
+            outcomes
+                .extend(result.map_err(|error| self.admin_error(CREATE, &error, &names, None))?);
         }
 
         let results = outcomes.into_iter().map(|(name, outcome)| {
@@ -149,7 +152,8 @@ impl KafkaAdmin {
                 Err(error) => Err(self.admin_error(
                     CREATE.for_change(mode),
                     &error,
-                    Some((&name, format!("topic {name}"))),
+                    &[name.as_str()],
+                    Some(format!("topic {name}")),
                 )),
             };
             (name, created)
@@ -258,7 +262,7 @@ impl KafkaAdmin {
         let outcomes = in_chunks(totals, |totals| {
             self.client
                 .create_partitions(totals, mode, timeout)
-                .map_err(|error| self.admin_error(PARTITIONS, &error, None))
+                .map_err(|error| self.admin_error(PARTITIONS, &error, &topic_names(totals), None))
         })?;
         Ok(self.to_outcomes(PARTITIONS.for_change(mode), outcomes))
     }
@@ -308,7 +312,8 @@ impl KafkaAdmin {
     ) -> Result<AlteredTopics, Fault> {
         in_chunks(changes, |changes| match self.client.alter_configs(changes, timeout) {
             Err(error) if error.code == Code::UnsupportedFeature => self.rewrite(changes, timeout),
-            result => result.map_err(|error| self.admin_error(CONFIGS, &error, None)),
+            result => result
+                .map_err(|error| self.admin_error(CONFIGS, &error, &topic_names(changes), None)),
         })
     }
 
@@ -339,7 +344,7 @@ impl KafkaAdmin {
             configs.iter().map(|(name, config)| (*name, config)).collect();
         self.client
             .replace_configs(&configs, timeout)
-            .map_err(|error| self.admin_error(CONFIGS, &error, None))
+            .map_err(|error| self.admin_error(CONFIGS, &error, &names, None))
     }
 
     fn to_outcomes(
@@ -348,31 +353,35 @@ impl KafkaAdmin {
         outcomes: AlteredTopics,
     ) -> TopicOutcomes<()> {
         let results = outcomes.into_iter().map(|(name, outcome)| {
-            let subject = Some((name.as_str(), format!("topic {name}")));
-            let outcome = outcome.map_err(|error| self.admin_error(requirements, &error, subject));
+            let object = Some(format!("topic {name}"));
+            let outcome = outcome
+                .map_err(|error| self.admin_error(requirements, &error, &[name.as_str()], object));
             (name, outcome)
         });
         results.collect()
     }
 
-    /// Converts an admin error and adds a remedy. `subject` has the topic and the error's object,
+    /// Converts an admin error about `topics`, and adds a remedy. `object` is the error's object,
     /// unless the whole request failed.
     pub(super) fn admin_error(
         &self,
         requirements: Requirements,
         error: &KafkaError,
-        subject: Option<(&str, String)>,
+        topics: &[&str],
+        object: Option<String>,
     ) -> Fault {
         let side = self.settings.side();
-        let whole_request = subject.is_none();
-        let (topic, object) =
-            &subject.unwrap_or_else(|| ("TOPIC", format!("brokers {}", self.settings.brokers())));
+        let whole_request = object.is_none();
+        let object = &object.unwrap_or_else(|| format!("brokers {}", self.settings.brokers()));
         let Requirements { acl, release, policy, validating } = requirements;
 
         let fault = error.fault_at(side, object);
         match error.code {
-            Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => fault
-                .remedy(self.settings.grant_remedy(&[acl], topic).or("make the change manually")),
+            Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => fault.remedy(
+                self.settings
+                    .grant_on(&[acl], AclTarget::Topic, topics)
+                    .or("make the change manually"),
+            ),
             // A precheck would report the usual kind, `TargetDenied`, as a missing ACL.
             Code::PolicyViolation if validating => {
                 Fault { kind: side.state(), ..fault }.remedy(policy)
@@ -400,6 +409,10 @@ impl KafkaAdmin {
             _ => fault,
         }
     }
+}
+
+fn topic_names<'a, T>(request: &[(&'a str, T)]) -> Vec<&'a str> {
+    request.iter().map(|(name, _)| *name).collect()
 }
 
 /// Sends one request per chunk of `list`.

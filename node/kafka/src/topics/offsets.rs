@@ -234,10 +234,11 @@ impl KafkaAdmin {
         }
         let requested = partition_list(below)?;
         let results = self.client.delete_records(&requested, timeout).map_err(|error| {
-            self.admin_error(DELETE, &error, Some(("TOPIC", "records".to_owned())))
+            let topics: BTreeSet<&str> = below.iter().map(|(topic, ..)| *topic).collect();
+            self.admin_error(DELETE, &error, &Vec::from_iter(topics), Some("records".to_owned()))
         })?;
         Ok(self.in_order(below, results, |error, topic, object| {
-            self.admin_error(DELETE, error, Some((topic, object)))
+            self.admin_error(DELETE, error, &[topic], Some(object))
         }))
     }
 
