@@ -26,8 +26,9 @@ use tokio::runtime::Runtime;
 const PRELUDE: &str = include_str!("prelude.js");
 /// The key under which WebDriver returns an element.
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
+const LAPTOP_WIDTH: u32 = 1360;
 /// The widths of a phone and of a laptop, in pixels.
-const WIDTHS: [u32; 2] = [390, 1360];
+const WIDTHS: [u32; 2] = [390, LAPTOP_WIDTH];
 const HEIGHT: u64 = 700;
 const SCREENSHOT_HEIGHT_MAX: u64 = 2_400;
 
@@ -206,17 +207,29 @@ impl Browser {
         self.devtools("Emulation.clearDeviceMetricsOverride", &json!({}))
     }
 
+    /// Saves the whole page as a PNG file, in the light theme and at the width of a laptop.
+    pub fn save_picture(&self, file: &Path) -> Result<()> {
+        self.set_viewport(LAPTOP_WIDTH, HEIGHT)?;
+        self.save_screenshot(file, "light", LAPTOP_WIDTH)?;
+        self.devtools("Emulation.clearDeviceMetricsOverride", &json!({}))
+    }
+
     fn save_screenshots(&self, folder: &Path, name: &str, width: u32) -> Result<()> {
+        for theme in ["dark", "light"] {
+            let file = folder.join(format!("{name}-{theme}-{width}.png"));
+            self.save_screenshot(&file, theme, width)?;
+        }
+        Ok(())
+    }
+
+    fn save_screenshot(&self, file: &Path, theme: &str, width: u32) -> Result<()> {
         let height = self.run("return document.documentElement.scrollHeight", &[])?;
         let height = height.as_u64().context("the page has no height")?;
         self.set_viewport(width, height.min(SCREENSHOT_HEIGHT_MAX))?;
 
-        for theme in ["dark", "light"] {
-            self.run("document.documentElement.dataset.theme = arguments[0]", &[theme])?;
-            let image = self.runtime.block_on(self.client.screenshot())?;
-            fs::write(folder.join(format!("{name}-{theme}-{width}.png")), image)?;
-        }
-        Ok(())
+        self.run("document.documentElement.dataset.theme = arguments[0]", &[theme])?;
+        let image = self.runtime.block_on(self.client.screenshot())?;
+        Ok(fs::write(file, image)?)
     }
 
     /// Emulates the size, because a window may have a minimum width that exceeds a phone's.
