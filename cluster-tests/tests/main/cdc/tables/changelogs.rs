@@ -1,5 +1,6 @@
-//! `snapshot.method: auto` and `format.lsn: rising`.
+//! `snapshot.method: auto` and `format.lsn: rising`, and snapshots and repairs during an upgrade.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use tidewire_cluster_tests::cdc::CdcBuilder;
@@ -10,7 +11,9 @@ use tidewire_testbed::previous_release;
 use tidewire_testbed::servers::Registry;
 
 use super::{assert_topic_equals, lose, table_status, wait_for_drift, wait_for_table};
-use crate::cdc::support::{V17, open_transaction, tolerant_writer, while_writing};
+use crate::cdc::support::{
+    DEBEZIUM, V17, open_transaction, slowly, tolerant_writer, while_writing,
+};
 
 /// The table lock prevents a deadlock with [`writer`], which locks its rows in another order.
 const MISSED: &str = "LOCK TABLE t IN SHARE MODE;
@@ -102,19 +105,32 @@ fn scan_that_starts_over_continues_as_a_repair_across_kills() {
     assert_valid(&mut task);
 }
 
-/// Restarts these members with `binary`, one at a time.
-fn roll(task: &mut CdcTask, members: &[&str], binary: &Path) {
+const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
+const NODES: [&str; 2] = ["node-1", "node-2"];
+
+/// Restarts these members with `binary`, one at a time, and waits until they report its release.
+/// Returns that release.
+fn roll(task: &mut CdcTask, members: &[&str], binary: &Path) -> Value {
     for member in members {
         task.cluster.replace_binary(member, binary).unwrap();
         task.cluster.wait_for_members().unwrap();
     }
+    until("the members report the release of their binary", || {
+        let output = task.cluster.cli_with(binary, &["version", "-o", "json"])?;
+        let processes: Value = serde_json::from_str(&output.stdout)?;
+        // The first process is the client.
+        let release = &processes[0]["version"];
+        let rolled = items(&processes).filter(|process| {
+            members.iter().any(|name| process["name"] == *name) && process["version"] == *release
+        });
+        ensure!(rolled.count() == members.len(), "{processes}");
+        Ok(Some(release.clone()))
+    })
 }
 
-#[test(guarantee = "A snapshot and a repair continue through a rolling upgrade, and deliver each \
-                 change once")]
+#[test(guarantee = "A changelog stays valid if its snapshot and its repair span a rolling upgrade")]
 #[ignore = "needs the previous release"]
 fn snapshot_and_repair_of_the_previous_release_continue_after_a_rolling_upgrade() {
-    const NODES: [&str; 2] = ["node-1", "node-2"];
     let (old, new) = (previous_release::binary().unwrap(), binary().unwrap());
     let options = ClusterOptions { binary: Some(old.clone()), ..ClusterOptions::of(3, 2) };
     let task = with_rows("upgraded", 3_000).encoding("LATIN1").with("snapshot.rowsPerSecond: 10");
@@ -122,7 +138,7 @@ fn snapshot_and_repair_of_the_previous_release_continue_after_a_rolling_upgrade(
 
     while_writing(writer(&task), || {
         wait_past(&task, 50);
-        roll(&mut task, &["c1", "c2", "c3"], &new);
+        roll(&mut task, &COORDINATORS, &new);
         roll(&mut task, &NODES, &new);
         let table = wait_for_table(&task, "t", |table| table["snapshot"]["rows"].is_u64());
         wait_past(&task, table["snapshot"]["rows"].as_u64().unwrap() + 50);
@@ -140,6 +156,103 @@ fn snapshot_and_repair_of_the_previous_release_continue_after_a_rolling_upgrade(
         task.catch_up();
     });
     assert_valid(&mut task);
+}
+
+/// The rows of the table whose snapshot and repair span an upgrade and its rollback.
+const COUNTER_ROWS: usize = 15_000;
+/// The rows up to this ID count their updates in `n`. The others never change.
+const COUNTERS: u8 = 50;
+/// The names and topics of a task that repairs that table, and of one that takes its snapshot.
+const BACKFILLS: [&str; 2] = ["rolled-repair", "rolled-snapshot"];
+
+fn snapshot_document(task: &CdcTask) -> Document {
+    let name = BACKFILLS[1];
+    let lines = format!("name: {name}\nobjects.0.topic: {name}\nsnapshot.mode: initial");
+    task.document.clone().with(&lines)
+}
+
+/// Returns how many of the rows that never change are still missing from a topic.
+fn missing_rows(task: &CdcTask, topic: &str) -> usize {
+    let records = task.kafka.records(topic);
+    let ids = records.iter().map(|record| record.json()["after"]["id"].as_u64().unwrap());
+    let delivered: BTreeSet<_> = ids.filter(|id| *id > u64::from(COUNTERS)).collect();
+    COUNTER_ROWS - usize::from(COUNTERS) - delivered.len()
+}
+
+/// Waits until the repair and the snapshot have written further rows, and asserts that neither is
+/// done.
+fn wait_for_backfills(task: &CdcTask) {
+    for topic in BACKFILLS {
+        let before = missing_rows(task, topic);
+        let missing = until(&format!("{topic} has further rows"), || {
+            Some(missing_rows(task, topic)).filter(|missing| *missing < before)
+        });
+        assert_ne!(missing, 0, "{topic} is already complete");
+    }
+}
+
+/// Asserts that a topic has each update once and in order, each unchanged row once, and no
+/// outdated row.
+fn assert_each_change_once(task: &mut CdcTask, topic: &str) {
+    (&task.cluster, topic).catch_up();
+    let mut counters = BTreeMap::new();
+    for event in task.kafka.records(topic).iter().map(Record::json) {
+        let id = event["after"]["id"].as_i64().unwrap();
+        let is_first = !counters.contains_key(&id);
+        assert!(is_first || id <= i64::from(COUNTERS), "{topic} repeats {event}");
+
+        let counter = counters.entry(id).or_insert(0_i64);
+        *counter += i64::from(event["op"] == "u");
+        assert_eq!(event["after"]["n"], *counter, "{event} in {topic}");
+    }
+    let delivered: Vec<_> = counters.iter().map(|(id, n)| format!("{id} {n}")).collect();
+    let rows = task.texts("SELECT id || ' ' || n FROM t ORDER BY id");
+    assert_eq!(delivered.len(), rows.len(), "in {topic}");
+    assert_eq!(delivered.iter().zip(&rows).find(|(record, row)| record != row), None, "in {topic}");
+    assert!(counters[&1] > 0, "the table was not written to");
+}
+
+#[test(guarantee = "A snapshot and a repair continue through a rolling upgrade and its rollback, \
+                 and each change is delivered once")]
+#[ignore = "needs the previous release"]
+fn snapshot_and_repair_deliver_each_change_once_through_an_upgrade_and_its_rollback() {
+    let (old, new) = (previous_release::binary().unwrap(), binary().unwrap());
+    let options = ClusterOptions { binary: Some(old.clone()), ..ClusterOptions::of(3, 2) };
+    // Without a changelog, every change has a record. The repair finds the existing rows missing.
+    let task = CdcTask::named(BACKFILLS[0]).with(DEBEZIUM).schema(&format!(
+        "CREATE TABLE t (id int PRIMARY KEY, n int);
+         INSERT INTO t SELECT g, 0 FROM generate_series(1, {COUNTER_ROWS}) g"
+    ));
+    let task = task.kafka(&Broker::lease()).cluster(TestCluster::with(options).unwrap());
+    let mut task = task.with("limits.rowsPerSecond: 20").start();
+    task.kafka.create_topic(BACKFILLS[1], 1, &[]).unwrap();
+    task.cluster.apply_and_start(snapshot_document(&task)).unwrap();
+
+    let mut sql = tolerant_writer(&task);
+    let count = move |round: i32| {
+        sql(&format!("UPDATE t SET n = n + 1 WHERE id = {round} % {COUNTERS} + 1"));
+    };
+    while_writing(slowly(count), || {
+        task.exits("verify --repair --yes --timeout 8s", 6, &["the repair continues"]);
+        wait_for_backfills(&task);
+
+        roll(&mut task, &COORDINATORS, &new);
+        let upgraded = roll(&mut task, &NODES, &new);
+        wait_for_backfills(&task);
+
+        roll(&mut task, &NODES, &old);
+        assert_ne!(roll(&mut task, &COORDINATORS, &old), upgraded);
+        wait_for_backfills(&task);
+
+        task.update("limits: {}");
+        task.cluster.apply(snapshot_document(&task), "");
+        for topic in BACKFILLS {
+            until(&format!("{topic} has all rows"), || missing_rows(&task, topic) == 0);
+        }
+    });
+    for topic in BACKFILLS {
+        assert_each_change_once(&mut task, topic);
+    }
 }
 
 #[test]
