@@ -16,6 +16,7 @@ mod audit;
 pub(crate) mod certificates;
 mod cluster_id_check;
 mod comparisons;
+pub(crate) mod copy_views;
 mod dispatch;
 mod drill;
 mod failback;

@@ -34,6 +34,8 @@ packages! {
     connection,
     /// Definitions with which other systems read a task's topics.
     consumer,
+    /// The topics and the consumer groups of a copy task.
+    copy,
     /// Moving the clients of a copy task to its target.
     cutover,
     /// Failover drills and their reports.

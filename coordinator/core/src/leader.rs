@@ -6,9 +6,11 @@
 pub mod action;
 pub mod alert;
 pub mod comparisons;
+pub mod copy_topics;
 pub mod delay;
 pub mod drill;
 pub mod files;
+pub mod group_survey;
 pub mod liveness;
 pub mod node_clock;
 pub mod node_state;

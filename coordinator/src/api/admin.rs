@@ -6,6 +6,9 @@ use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
 use tidewire_proto::admin::v1::admin_service_server::AdminService;
 use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
 use tidewire_proto::consumer::v1::{GetConsumerDefinitionsRequest, GetConsumerDefinitionsResponse};
+use tidewire_proto::copy::v1::{
+    ListCopyGroupsRequest, ListCopyGroupsResponse, ListCopyTopicsRequest, ListCopyTopicsResponse,
+};
 use tidewire_proto::cutover::v1::{
     CutOverTaskRequest, CutOverTaskResponse, TranslateOffsetsRequest, TranslateOffsetsResponse,
 };
@@ -19,8 +22,8 @@ use super::cluster::status;
 use super::relay::leader_service;
 use super::resource::{alert, connection, document, secret};
 use super::task::{
-    consumer, control, cutover, files, inspect, lifecycle, recover, release, rewind, snapshot,
-    tail, topics, translate, verify, wait,
+    consumer, control, copy_topics, cutover, files, inspect, lifecycle, recover, release, rewind,
+    snapshot, tail, topics, translate, verify, wait,
 };
 use crate::startup::ApiContext;
 
@@ -44,6 +47,9 @@ leader_service! {
         Write resume_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Resume;
         Write pause_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, Some(TopicHold::Paused);
         Write resume_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, None;
+        Read list_copy_topics(ListCopyTopicsRequest) -> ListCopyTopicsResponse = copy_topics::list;
+        Read list_copy_groups(ListCopyGroupsRequest) -> ListCopyGroupsResponse =
+            cutover::survey::list;
         Write cut_over_task(CutOverTaskRequest) -> CutOverTaskResponse = cutover::step;
         Read translate_offsets(TranslateOffsetsRequest) -> TranslateOffsetsResponse = translate::run;
         Write terminate_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Terminate;

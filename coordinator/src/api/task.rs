@@ -2,6 +2,7 @@
 
 pub(super) mod consumer;
 pub(super) mod control;
+pub(super) mod copy_topics;
 pub(super) mod cutover;
 pub(crate) mod drill;
 pub(super) mod files;

@@ -27,6 +27,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
         "GetTask", "ListTasks", "GetSourceEnd", "TaskHistory", "TaskIndicators", "TaskLogs",
         "GetConnection", "ListConnections", "ListSecrets", "GetChannel", "ListAlerts",
         "AlertHistory", "ListNodes", "ClusterStatus", "WaitTask", "GetTaskDocument",
+        "ListCopyTopics", "ListCopyGroups",
     ]),
     (VIEWER, "tidewire.caller.v1.CallerService", &["GetCaller"]),
     (VIEWER, "tidewire.drill.v1.DrillService", &["GetDrill", "ListDrills"]),

@@ -28,9 +28,11 @@ const RECENT_MAX: usize = 4_096;
 /// Maximum length of a replicated action, in characters. An action lists hosts, which the caller
 /// chooses.
 const ACTION_CHARS_MAX: usize = 1_000;
-/// The verb of the only access that a viewer can cause. One audit entry covers all of a caller's
-/// tasks, so that a viewer cannot push other entries out of the audit log.
 const READ_SOURCE_END: &str = "read end of source";
+const READ_GROUPS: &str = "read groups";
+/// The accesses that a viewer can cause. One audit entry of each covers all of a caller's tasks, so
+/// that a viewer cannot push other entries out of the audit log.
+const VIEWER_VERBS: [&str; 2] = [READ_SOURCE_END, READ_GROUPS];
 
 /// A use of a document's hosts and secrets.
 #[derive(Debug)]
@@ -90,6 +92,7 @@ impl DocumentAccess {
             Work::Verify(order) => {
                 ("verify", &order.start.as_ref().filter(|start| !start.is_scheduled)?.spec)
             }
+            Work::Cutover(order) if order.is_survey => (READ_GROUPS, &order.task.as_ref()?.spec),
             Work::Cutover(order) => ("inspect for cutover", &order.task.as_ref()?.spec),
             Work::Translate(order) => ("look up offsets", &order.task.as_ref()?.spec),
             Work::Failback(order) => ("translate offsets", &order.reverse.as_ref()?.spec),
@@ -211,7 +214,8 @@ impl LeaderHandle {
             tracing::info!(by, object, action, "access");
             log_lines.record(&key, now);
         }
-        let entry_key = if access.verb == READ_SOURCE_END { by.to_owned() } else { key };
+        let verb = access.verb;
+        let entry_key = if VIEWER_VERBS.contains(&verb) { format!("{by}\n{verb}") } else { key };
         if entries.is_due(&entry_key, now) {
             let is_committed = self.record_action(object, &action).await?;
             if is_committed {

@@ -212,6 +212,7 @@ impl LeaderHandle {
                 .set_clock_offset(&key.node, sent_at_ms.saturating_sub(received_at.as_millis()));
         }
         term.observed.heartbeat(&key.node, key.instance, observations, now);
+        term.copy_views.observe(&key.node, &reports, now);
         term.reports.insert(key.node.clone(), reports);
         for (shard, reading) in readings {
             term.activity.record_reading(&state, &shard, reading);

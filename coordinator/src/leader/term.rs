@@ -14,6 +14,7 @@ use tidewire_proto::task::v1::ShardReport;
 use tidewire_shared::{Fault, MonotonicTime, NodeName, ShardId, SourceFailover, Survival, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::copy_views::CopyViewMemory;
 use super::observation::lag;
 
 /// Sessions, reports and pending work orders. Except for `activity`, it starts empty in each term
@@ -32,6 +33,8 @@ pub(crate) struct LeaderTerm {
     pub(super) orders: BTreeMap<u64, PendingOrder>,
     /// Each node's latest report for each shard, as received but without its tables.
     pub(super) reports: BTreeMap<NodeName, BTreeMap<ShardId, ShardReport>>,
+    /// The rates of copied topics, and the last readings of consumer groups.
+    pub(super) copy_views: CopyViewMemory,
     /// Shards that cannot be assigned because this coordinator cannot decrypt one of their secrets.
     pub(crate) withheld: BTreeMap<ShardId, Fault>,
     /// Last measured WAL retention, in bytes, of each task that is not streaming.
@@ -99,6 +102,7 @@ impl LeaderTerm {
             workers: BTreeMap::new(),
             orders: BTreeMap::new(),
             reports: BTreeMap::new(),
+            copy_views: CopyViewMemory::default(),
             withheld: BTreeMap::new(),
             idle_wal: BTreeMap::new(),
             idle_wal_measured_at: BTreeMap::new(),
@@ -152,7 +156,7 @@ impl LeaderTerm {
     }
 
     /// Returns the report of each shard, if its current owner is live and has sent one.
-    fn live_reports(
+    pub(super) fn live_reports(
         &self,
         task: &Task,
         now: MonotonicTime,

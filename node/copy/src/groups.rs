@@ -104,6 +104,15 @@ impl CommitHistory {
                 .is_some_and(|written| written.is_exact && written.source_offset == source_offset)
     }
 
+    /// Whether this history, which replaces `previous`, records that a translation is now on the
+    /// target.
+    #[must_use]
+    pub fn completes_translation(&self, previous: &Self) -> bool {
+        self.written.is_some()
+            && self.pending.is_none()
+            && (self.written != previous.written || self.written == previous.pending)
+    }
+
     /// Whether, without this history, a later task would mistake `target_offset` for a consumer's
     /// commit.
     #[must_use]
@@ -337,6 +346,20 @@ impl ConsumerGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_completed_commit_counts_as_a_translation() {
+        let [old, new] = [1, 2].map(|offset| {
+            Some(TranslatedOffset { source_offset: offset, target_offset: offset, is_exact: true })
+        });
+        let before = CommitHistory { written: old, ..CommitHistory::default() };
+        let during = CommitHistory { pending: new, ..before };
+        let after = CommitHistory { written: new, ..before };
+        assert!(after.completes_translation(&during));
+        assert!(!during.completes_translation(&before));
+        assert!(!before.completes_translation(&during), "the commit has failed");
+        assert!(!CommitHistory::default().completes_translation(&after));
+    }
 
     fn commit(offset: i64, metadata: &str) -> Option<OffsetCommit> {
         Some(OffsetCommit { offset, metadata: metadata.to_owned(), acknowledged: None })

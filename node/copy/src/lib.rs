@@ -12,6 +12,7 @@ pub mod cutover;
 mod dead_letter;
 mod divergence;
 pub mod facts;
+mod group_lag;
 mod groups;
 mod histories;
 mod layout;

@@ -1,5 +1,6 @@
 //! Collects the facts for one step of a cutover. The leader decides what follows from them.
 
+mod activity;
 mod clients;
 mod groups;
 mod logs;
@@ -37,7 +38,7 @@ type Ends = BTreeMap<PartitionKey, ObservedEnd>;
 
 /// Inspects the selected partitions and their consumer groups. Blocks.
 pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFacts, Fault> {
-    let Cutover { task, topics, watch, translate, cut_over, dry_run } = order;
+    let Cutover { task, topics, watch, translate, cut_over, dry_run, is_survey } = order;
     let started = Instant::now();
     let task = InspectedTask::new(cluster, task)?;
     let selection = TopicSelection::new(topics);
@@ -76,7 +77,9 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let translate: BTreeSet<_> = translate.into_iter().collect();
     let cut_over: BTreeSet<_> = cut_over.into_iter().collect();
     let maps = task.maps(&copied, |topic| selection.includes(topic))?.partitions;
-    save_maps(&task, &maps, &copied, &translate)?;
+    if !is_survey {
+        save_maps(&task, &maps, &copied, &translate)?;
+    }
     let clients = ClientChecks::new(&task, layout.as_ref(), &cut_over)?;
     let groups = GroupInspection {
         task: &task,
@@ -86,8 +89,12 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
         cut_over,
         clients: &clients,
         has_source: layout.is_some(),
+        is_survey,
     };
     let mut findings = groups.run(&mut facts);
+    if is_survey {
+        return Ok(CutoverFacts { findings: findings.into_iter().map(to_wire).collect(), ..facts });
+    }
     facts.group_fault = facts.group_fault.or_else(|| earlier_offsets.err().map(Into::into));
     findings.extend(clients.acl_findings(&facts.groups));
     let clusters =

@@ -278,11 +278,24 @@ fn offset_map_and_commit_history_are_read_whole() {
             written,
             pending,
             superseded: Some(4),
+            translated_at_ms: 0,
         }),
         ..PositionRecord::default()
     };
     let stored = read("0.3.0/position-offset-map.binpb", &record).kafka.expect("position");
     assert_eq!(KafkaPosition::try_from(stored).expect("valid"), position);
+}
+
+#[test]
+fn time_of_a_translation_is_read_whole() {
+    let commits = v1::CommitHistory {
+        task: "c1/k3v9".into(),
+        translated_at_ms: 1_790_000_003_000,
+        ..v1::CommitHistory::default()
+    };
+    let record = PositionRecord { commits: Some(commits), ..PositionRecord::default() };
+    let stored = read("0.7.0/position-translation-time.binpb", &record).commits.expect("commits");
+    assert_eq!(stored.translated_at_ms, 1_790_000_003_000);
 }
 
 #[test]

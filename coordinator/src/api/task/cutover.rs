@@ -2,6 +2,7 @@
 //! so any leader can continue a cutover, and repeating a step is harmless.
 
 mod plan;
+pub(crate) mod survey;
 
 use std::time::Duration;
 
@@ -136,6 +137,7 @@ async fn inspect(
         watch,
         translate,
         dry_run: request.dry_run,
+        is_survey: false,
         cut_over: leader.handle().state().cut_over_topics(task.spec()),
     };
     timeout(INSPECTION_TIMEOUT, leader.run_order(order))

@@ -90,7 +90,7 @@ orders! {
     pb::Verify: Work::Verify => Verify(VerifyTaskResponse),
         needs |order| order.start.as_ref().and_then(of_verification).max(Some(Feature::VERIFY));
     pb::Cutover: Work::Cutover => Cutover(pb::CutoverFacts),
-        needs |order| of_copy(&order.task).max(Some(Feature::OFFSET_MAPS));
+        needs |order| of_copy(&order.task).max(Some(of_cutover(order)));
     pb::Translate: Work::Translate => Translate(TranslateOffsetsResponse),
         needs |order| of_copy(&order.task).max(Some(Feature::TRANSLATE));
     pb::Failback: Work::Failback => Failback(pb::FailbackDone),
@@ -113,6 +113,11 @@ fn of_spec(spec: &Option<wire::TaskSpec>) -> Option<Feature> {
 
 fn of_verification(start: &pb::VerifyStart) -> Option<Feature> {
     of_spec(&start.spec).max(start.is_scheduled.then_some(Feature::COPY_VERDICTS))
+}
+
+fn of_cutover(order: &pb::Cutover) -> Feature {
+    // Surveys have come with the same cluster version as the verdicts of a copy.
+    if order.is_survey { Feature::COPY_VERDICTS } else { Feature::OFFSET_MAPS }
 }
 
 fn of_copy(task: &Option<pb::CopyTask>) -> Option<Feature> {
@@ -147,5 +152,7 @@ objects: [{tables: [public.orders], topic: orders}]
         assert_eq!(precheck.feature(), Some(Feature::SKIP_HOSTNAME_VERIFICATION));
         assert_eq!(pb::WeighWal { spec, ..Default::default() }.feature(), None);
         assert_eq!(pb::Tail::default().feature(), Some(Feature::TAIL));
+        let survey = pb::Cutover { is_survey: true, ..Default::default() };
+        assert_eq!(survey.feature().map(|feature| feature.version), Some(7));
     }
 }

@@ -47,6 +47,9 @@ pub(super) struct GroupInspection<'a> {
     pub(super) maps: &'a PartitionMaps,
     pub(super) clients: &'a ClientChecks<'a>,
     pub(super) has_source: bool,
+    /// Whether the result is for the list of groups, which adds their activity. It shows an error
+    /// at once instead of retrying.
+    pub(super) is_survey: bool,
     /// The offsets at the beginning of the step, if it watches the source.
     pub(super) earlier: SourceOffsets,
     /// The topics that the cutover has stopped. The step commits the groups' translated offsets for
@@ -72,7 +75,7 @@ impl GroupInspection<'_> {
             };
             let is_worth_retrying =
                 fault.as_ref().is_some_and(|fault| fault.retry_class() == RetryClass::Other);
-            if !is_worth_retrying || started.elapsed() > RETRY_TIMEOUT {
+            if self.is_survey || !is_worth_retrying || started.elapsed() > RETRY_TIMEOUT {
                 facts.group_fault = fault.map(Into::into);
                 return findings;
             }
@@ -94,6 +97,10 @@ impl GroupInspection<'_> {
             Some(listed) => offsets.read(source, listed)?,
             None => offsets.read_from_target(None)?,
         };
+        let mut activity = Vec::new();
+        if self.is_survey {
+            activity = self.activity(&groups, &offsets, &facts.partitions)?;
+        }
         let unread_fault = self.prove(&mut groups)?;
         if !self.translate.is_empty() {
             offsets
@@ -139,6 +146,8 @@ impl GroupInspection<'_> {
             }
             unsupported => findings.extend(unsupported?),
         }
+        // Set this last, so that no group is listed without its findings.
+        facts.activity = activity;
         Ok((findings, fault.or(unread_fault)))
     }
 

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_copy::{CommitHistory, PartitionHistories, PartitionKey, TranslatedOffset};
 use tidewire_kafka::positions::PositionsSection;
 use tidewire_proto::position::v1 as pb;
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, WallTime};
 
+use crate::clock::wall_now;
 use crate::copy::maps::MapStore;
 
 const PREFIX: &str = "group/";
@@ -24,6 +25,8 @@ pub(in crate::copy) struct CommitLog {
     /// The partitions, sorted. The histories refer to them by index.
     partitions: Vec<PartitionKey>,
     histories: BTreeMap<String, PartitionHistories>,
+    /// When a translation was last recorded for each group, if that is known.
+    translated_at: BTreeMap<String, WallTime>,
 }
 
 impl CommitLog {
@@ -33,6 +36,7 @@ impl CommitLog {
             task: store.task.clone(),
             partitions: partitions.into_iter().collect(),
             histories: BTreeMap::new(),
+            translated_at: BTreeMap::new(),
         }
     }
 
@@ -63,7 +67,7 @@ impl CommitLog {
     /// Reads the histories that have been stored since the last call. Returns the groups whose
     /// history has changed.
     pub(in crate::copy) fn refresh(&mut self) -> Result<BTreeSet<String>, Fault> {
-        let Self { section, task, partitions, histories } = self;
+        let Self { section, task, partitions, histories, translated_at } = self;
         let Some(section) = section else { return Ok(BTreeSet::new()) };
         let index = |key: &str| {
             let (_, at) = parse_key(key)?;
@@ -75,6 +79,13 @@ impl CommitLog {
             |key, record| {
                 let Some(((group, _), index)) = parse_key(key).zip(index(key)) else { return };
                 let stored = record.and_then(|record| record.commits);
+                if let Some(commits) = &stored
+                    && commits.task == *task
+                    && commits.translated_at_ms > 0
+                {
+                    let latest = translated_at.entry(group.to_owned()).or_default();
+                    *latest = WallTime::from_millis(commits.translated_at_ms).max(*latest);
+                }
                 let history = stored.map(|commits| from_wire(&commits, task)).unwrap_or_default();
                 let is_new = set(histories, group, index, history);
                 if is_new && !changed.contains(group) {
@@ -82,6 +93,7 @@ impl CommitLog {
                 }
             },
         )?;
+        translated_at.retain(|group, _| histories.contains_key(group));
         Ok(changed)
     }
 
@@ -89,6 +101,11 @@ impl CommitLog {
         let (topic, number) = at;
         let found = self.histories.get(group).zip(index_of(&self.partitions, (topic, *number)));
         found.map(|(histories, index)| histories.get(index)).unwrap_or_default()
+    }
+
+    /// Returns when the task last recorded a translation for a group, if that is known.
+    pub(super) fn translated_at(&self, group: &str) -> Option<WallTime> {
+        self.translated_at.get(group).copied()
     }
 
     /// Returns the partitions that the log covers.
@@ -115,10 +132,18 @@ impl CommitLog {
     }
 
     pub(in crate::copy) fn record(&mut self, changes: &[Change<'_>]) -> Result<(), Fault> {
+        let now = wall_now();
+        for (group, at, history) in changes {
+            if history.completes_translation(&self.get(group, at)) {
+                self.translated_at.insert((*group).to_owned(), now);
+            }
+        }
+
         if let Some(section) = &mut self.section {
             section.write(changes.iter().map(|(group, (topic, partition), history)| {
-                let commits =
-                    (*history != CommitHistory::default()).then(|| to_wire(history, &self.task));
+                let translated_at = self.translated_at.get(*group).copied();
+                let commits = (*history != CommitHistory::default())
+                    .then(|| to_wire(history, &self.task, translated_at));
                 let record = commits.map(|commits| pb::PositionRecord {
                     commits: Some(commits),
                     ..Default::default()
@@ -179,12 +204,17 @@ fn from_wire(stored: &pb::CommitHistory, task: &str) -> CommitHistory {
     }
 }
 
-fn to_wire(history: &CommitHistory, task: &str) -> pb::CommitHistory {
+fn to_wire(
+    history: &CommitHistory,
+    task: &str,
+    translated_at: Option<WallTime>,
+) -> pb::CommitHistory {
     let [written, pending] = [history.written, history.pending].map(|offset| {
         let TranslatedOffset { source_offset, target_offset, is_exact } = offset?;
         Some(pb::TranslatedOffset { source_offset, target_offset, is_exact })
     });
     // The other task's name is not kept in memory. An empty name differs from that of every task.
     let task = if history.is_of_other_task { String::new() } else { task.to_owned() };
-    pb::CommitHistory { task, written, pending, superseded: history.superseded }
+    let translated_at_ms = translated_at.map_or(0, WallTime::as_millis);
+    pb::CommitHistory { task, written, pending, superseded: history.superseded, translated_at_ms }
 }

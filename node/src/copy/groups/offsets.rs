@@ -7,7 +7,7 @@ use tidewire_copy::{
     TranslatedOffset,
 };
 use tidewire_shared::documents::spec::SyncGroups;
-use tidewire_shared::{Fault, FaultKind, RetryClass};
+use tidewire_shared::{Fault, FaultKind, RetryClass, WallTime};
 
 use super::commit_log::CommitLog;
 use super::requests::{GroupListing, group_offset};
@@ -103,6 +103,11 @@ impl GroupOffsets {
             ..listed.group(name)
         });
         Ok(groups.collect())
+    }
+
+    /// Returns when the task last recorded a translation for a group, if that is known.
+    pub(in crate::copy) fn translated_at(&self, group: &str) -> Option<WallTime> {
+        self.log.translated_at(group)
     }
 
     pub(super) fn read_sources(&self, source: &ClusterClient, groups: &mut [ConsumerGroup]) {

@@ -10,6 +10,7 @@
 //! result.
 
 mod findings;
+mod readiness;
 #[cfg(test)]
 mod tests;
 
@@ -146,12 +147,14 @@ impl CutoverSituation<'_> {
 
     /// Returns the groups that have an offset in this state in a topic that is not cut over yet.
     fn groups(&self, state: GroupState) -> impl Iterator<Item = &Group> {
-        self.facts.groups.iter().filter(move |group| {
-            group
-                .offsets
-                .iter()
-                .any(|offset| offset.state() == state && !self.is_cut_over(&offset.topic))
-        })
+        self.facts.groups.iter().filter(move |group| self.has_state(group, state))
+    }
+
+    fn has_state(&self, group: &Group, state: GroupState) -> bool {
+        group
+            .offsets
+            .iter()
+            .any(|offset| offset.state() == state && !self.is_cut_over(&offset.topic))
     }
 
     /// Returns the groups whose offsets are translated, and may still change on the source.

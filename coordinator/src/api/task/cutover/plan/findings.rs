@@ -53,7 +53,7 @@ impl CutoverSituation<'_> {
         obstacles
     }
 
-    fn partition_obstacle(&self, partition: &Partition) -> Option<Fault> {
+    pub(super) fn partition_obstacle(&self, partition: &Partition) -> Option<Fault> {
         let blocked = self
             .problems
             .iter()
@@ -87,24 +87,23 @@ impl CutoverSituation<'_> {
         Some(topic_fault(&partition.topic, message).remedy(remedy))
     }
 
+    /// Returns the obstacles of a group that uses both clusters.
+    pub(super) fn conflicts_of(&self, group: &Group) -> Vec<Fault> {
+        let mut conflicts = Vec::new();
+        if group.is_active_on_target && self.has_state(group, GroupState::Outdated) {
+            let message = "has members on the target, so its offsets cannot be written";
+            conflicts.push(group_fault(group, message, STOP_ON_TARGET.into()));
+        }
+        if group.is_consuming && self.has_state(group, GroupState::Moved) {
+            let message = "consumes from the source, but has committed offsets on the target";
+            conflicts.push(group_fault(group, message, self.delete_on_target(group)));
+        }
+        conflicts
+    }
+
     fn group_obstacles(&self) -> Vec<Fault> {
-        let active = self.groups(GroupState::Outdated).filter(|group| group.is_active_on_target);
-        let active = active.map(|group| {
-            group_fault(
-                group,
-                "has members on the target, so its offsets cannot be written",
-                STOP_ON_TARGET.into(),
-            )
-        });
-        let in_both = self.groups(GroupState::Moved).filter(|group| group.is_consuming);
-        let in_both = in_both.map(|group| {
-            group_fault(
-                group,
-                "consumes from the source, but has committed offsets on the target",
-                self.delete_on_target(group),
-            )
-        });
-        let obstacles: Vec<_> = active.chain(in_both).collect();
+        let obstacles: Vec<_> =
+            self.facts.groups.iter().flat_map(|group| self.conflicts_of(group)).collect();
         if !obstacles.is_empty() {
             return obstacles;
         }
@@ -288,7 +287,7 @@ pub(in crate::api::task::cutover) fn explain(
     groups
 }
 
-fn parsed(fault: Option<&wire::Fault>) -> Option<Fault> {
+pub(super) fn parsed(fault: Option<&wire::Fault>) -> Option<Fault> {
     fault.map(|fault| {
         Fault::try_from(fault.clone())
             .unwrap_or_else(|error| Fault::new(FaultKind::Internal, "the node's error", error))

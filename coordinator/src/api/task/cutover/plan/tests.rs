@@ -1,6 +1,8 @@
 use TopicHold::{CutOver, CuttingOver, Paused};
+use tidewire_proto::copy::v1::GroupReadiness;
 use tidewire_proto::cutover::v1::{Finding, GroupOffset};
-use tidewire_shared::FaultKind;
+use tidewire_proto::node::v1::GroupActivity;
+use tidewire_shared::{FaultKind, TaskName};
 
 use super::*;
 
@@ -208,4 +210,103 @@ fn group_that_uses_the_target_is_found_before_the_topics_stop() {
         moved.with(|it| it.facts.groups[0].is_consuming = true).step(),
         (Stage::Blocked, None)
     );
+}
+
+/// Like [`Case::new`], with the activity of `app`, which has no members.
+fn surveyed(hold: Option<TopicHold>) -> Case {
+    Case::new(hold).with(|case| {
+        case.facts.groups[0].offsets[0].source_offset = Some(4);
+        set_state(case, GroupState::Translated);
+        case.facts.activity.push(GroupActivity {
+            name: "app".into(),
+            topics: vec!["orders".into()],
+            source_offset_count: 1,
+            is_active_on_source: Some(false),
+            is_active_on_target: Some(false),
+            ..Default::default()
+        });
+    })
+}
+
+fn set_state(case: &mut Case, state: GroupState) {
+    case.facts.groups[0].set_state(state);
+    case.facts.groups[0].offsets[0].set_state(state);
+}
+
+fn outdated(case: &mut Case) {
+    set_state(case, GroupState::Outdated);
+}
+
+fn on_target(case: &mut Case) {
+    case.facts.groups[0].is_active_on_target = true;
+    case.facts.activity[0].is_active_on_target = Some(true);
+}
+
+fn on_source(case: &mut Case) {
+    case.facts.activity[0].is_active_on_source = Some(true);
+}
+
+fn untranslated(case: &mut Case) {
+    case.facts.activity[0].source_offset_count = 2;
+    case.facts.group_fault = Some(some_fault().into());
+}
+
+fn with_finding(name: &str) -> Case {
+    let fault = Some(some_fault().into());
+    let finding = Finding { name: name.into(), fault, ..Default::default() };
+    surveyed(None).with(|case| case.facts.findings.push(finding))
+}
+
+fn some_fault() -> Fault {
+    Fault::new(FaultKind::TargetState, "object", "has a problem")
+}
+
+/// Returns the readiness of `app`, and whether it needs attention.
+fn readiness(case: &Case, without_sync: Option<&Fault>) -> (GroupReadiness, bool) {
+    let task: TaskName = "mirror".parse().unwrap();
+    let group = case.situation().judge_groups(&task, &some_fault(), without_sync).remove(0);
+    let needs_no_reason =
+        matches!(group.readiness(), GroupReadiness::Ready | GroupReadiness::Moved);
+    assert!(needs_no_reason || !group.reasons.is_empty(), "{group:?}");
+    (group.readiness(), group.needs_attention)
+}
+
+#[test]
+fn group_is_blocked_exactly_if_the_cutover_is() {
+    use GroupReadiness::{Blocked, Moved, Ready, Waiting};
+    let cases = [
+        (surveyed(None), Ready, false),
+        (surveyed(None).with(behind), Ready, false),
+        (surveyed(None).with(on_source), Waiting, false),
+        (surveyed(None).with(outdated), Waiting, false),
+        (surveyed(None).with(on_target), Moved, true),
+        (surveyed(None).with(outdated).with(on_target), Blocked, true),
+        (surveyed(Some(Paused)).with(behind), Blocked, true),
+        (with_finding("missed:app"), Blocked, true),
+        (with_finding("differs:orders"), Blocked, true),
+        (surveyed(Some(CutOver)).with(|case| case.is_running = false), Ready, false),
+        (surveyed(Some(CutOver)).with(on_target), Moved, false),
+    ];
+    for (index, (case, expected, needs_attention)) in cases.into_iter().enumerate() {
+        assert_eq!(readiness(&case, None), (expected, needs_attention), "case {index}");
+        assert_eq!(case.step().0 == Stage::Blocked, expected == Blocked, "case {index}");
+    }
+}
+
+#[test]
+fn group_is_not_ready_without_evidence() {
+    let cases = [
+        surveyed(None).with(dead_source),
+        surveyed(None).with(untranslated),
+        surveyed(None).with(|case| case.is_running = false),
+        surveyed(None).with(|case| case.facts.activity[0].is_active_on_source = None),
+        surveyed(Some(CutOver)).with(|case| set_state(case, GroupState::NotSynchronized)),
+    ];
+    for (index, case) in cases.iter().enumerate() {
+        assert_eq!(readiness(case, None).0, GroupReadiness::Unknown, "case {index}");
+    }
+    assert_eq!(readiness(&surveyed(None), Some(&some_fault())).0, GroupReadiness::Unknown);
+
+    let failed = Case::new(None).with(|case| case.facts.group_fault = Some(some_fault().into()));
+    assert_eq!(failed.situation().why_groups_are_missing(), Some(some_fault()));
 }

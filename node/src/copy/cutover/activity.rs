@@ -1,0 +1,89 @@
+//! Describes where each consumer group is active and how far it is behind, for the list of a
+//! copy's groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_copy::{ConsumerGroup, GroupMembership, PartitionKey};
+use tidewire_kafka::IsolationLevel;
+use tidewire_kafka::topics::OffsetSpec;
+use tidewire_proto::cutover::v1::Partition;
+use tidewire_proto::node::v1::GroupActivity;
+use tidewire_shared::{Fault, WallTime};
+
+use super::groups::GroupInspection;
+use crate::copy::groups::REQUEST_TIMEOUT;
+use crate::copy::groups::offsets::GroupOffsets;
+
+impl GroupInspection<'_> {
+    /// Describes the groups that have offsets in `partitions`, or may have. Call this before the
+    /// translation, which removes from the groups the partitions in which it fails.
+    pub(super) fn activity(
+        &self,
+        groups: &[ConsumerGroup],
+        offsets: &GroupOffsets,
+        partitions: &[Partition],
+    ) -> Result<Vec<GroupActivity>, Fault> {
+        let source_ends: BTreeMap<_, _> = partitions
+            .iter()
+            .filter_map(|at| Some(((at.topic.clone(), at.partition), at.end_offset?)))
+            .collect();
+        let target_ends = self.target_ends(groups)?;
+
+        let mut activities = Vec::new();
+        for group in groups {
+            let topics: BTreeSet<_> = group
+                .partitions
+                .iter()
+                .filter(|(_, commits)| commits.source.is_some() || commits.target.is_some())
+                .map(|((topic, _), _)| topic)
+                .collect();
+            let is_of_unknown_type = group.on_source == GroupMembership::Unknown;
+            let has_unknown_topics =
+                group.fault.is_some() || (is_of_unknown_type && group.other_topics.is_empty());
+            if topics.is_empty() && !has_unknown_topics {
+                continue;
+            }
+
+            let is_on_source = group.on_source == GroupMembership::Active;
+            let is_on_target = group.on_target == GroupMembership::Active;
+            let on_source = group.partitions.values().filter(|commits| commits.source.is_some());
+            activities.push(GroupActivity {
+                name: group.name.clone(),
+                is_share: group.is_share,
+                topics: topics.into_iter().cloned().collect(),
+                source_offset_count: on_source.count() as u64,
+                is_active_on_source: (self.has_source && !is_of_unknown_type)
+                    .then_some(is_on_source),
+                is_active_on_target: (is_on_target || !is_of_unknown_type).then_some(is_on_target),
+                source_lag: group.source_lag(&source_ends),
+                target_lag: group.target_lag(&target_ends),
+                translated_at_ms: offsets.translated_at(&group.name).map(WallTime::as_millis),
+                fault: group.fault.clone().map(Into::into),
+            });
+        }
+        Ok(activities)
+    }
+
+    /// Returns the high watermarks of the copies in which a group has an offset, by source
+    /// partition. Leaves out those that the target does not report.
+    fn target_ends(&self, groups: &[ConsumerGroup]) -> Result<BTreeMap<PartitionKey, i64>, Fault> {
+        let mut copies = BTreeMap::new();
+        for (at, commits) in groups.iter().flat_map(|group| &group.partitions) {
+            let (_, number) = at;
+            if commits.target.is_some()
+                && let Some(mapped) = self.maps.get(at)
+            {
+                copies.insert(at, (mapped.target_topic.as_str(), *number));
+            }
+        }
+        if copies.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+
+        let names: Vec<_> = copies.values().copied().collect();
+        let latest = OffsetSpec::Latest(IsolationLevel::Uncommitted);
+        let ends = self.task.target.topics.offsets(&names, latest, REQUEST_TIMEOUT)?;
+        let known = copies.into_keys().zip(ends);
+        Ok(known.filter_map(|(at, end)| Some((at.clone(), end.ok()?))).collect())
+    }
+}
