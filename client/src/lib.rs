@@ -7,6 +7,7 @@
 
 mod client;
 mod clock;
+pub mod copy;
 mod failure;
 pub mod node;
 pub mod offsets;

@@ -22,7 +22,7 @@ const GROUPS: &[(&str, &str, &[&str])] = &[
     ("tidewire task", "Inspect", &["list", "get", "describe", "logs", "history", "indicators"]),
     ("tidewire task", "Read the records", &["tail", "consumer"]),
     ("tidewire task", "Check and correct", &["verify", "snapshot", "dismiss", "rewind", "recover"]),
-    ("tidewire task", "Migrate", &["compare", "cutover", "translate"]),
+    ("tidewire task", "Migrate", &["topics", "groups", "compare", "cutover", "translate"]),
     ("tidewire task", "Other commands", &["help"]),
 ];
 
@@ -135,7 +135,7 @@ mod tests {
             defined.sort_unstable();
             assert_eq!(grouped, defined);
         }
-        assert!(help("task").contains("Migrate:\n  compare"));
+        assert!(help("task").contains("Migrate:\n  topics"));
     }
 
     #[test]

@@ -172,6 +172,25 @@ pub(crate) enum TaskCommand {
         #[arg(long, value_name = "DURATION", default_value = "10m")]
         period: Period,
     },
+    /// List the topics of a copy with their states, lags, rates and verdicts.
+    #[command(after_help = "Examples: all topics; one topic with its partitions
+  tidewire task topics mirror
+  tidewire task topics mirror --topic orders")]
+    Topics {
+        /// Name of a copy task.
+        name: TaskName,
+        /// Show only this source topic, with its partitions.
+        #[arg(long, value_name = "TOPIC")]
+        topic: Option<String>,
+    },
+    /// List the consumer groups of a copy, and whether each can move to the target now; exits with
+    /// 4 if they cannot be read.
+    #[command(after_help = "Example:
+  tidewire task groups mirror")]
+    Groups {
+        /// Name of a copy task.
+        name: TaskName,
+    },
     /// End the copy of topics, so that their clients can move to the target: check that producers
     /// have stopped, copy the rest, and translate consumer group offsets. Repeat the command to
     /// continue an interrupted cutover.

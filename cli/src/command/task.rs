@@ -4,6 +4,7 @@ mod action;
 pub(super) mod change;
 mod compare;
 mod consumer;
+mod copy_views;
 mod cutover;
 mod logs;
 mod recover;
@@ -96,6 +97,10 @@ pub(super) async fn run(
         TaskCommand::Verify(args) if args.repair => repair::run(client, args, format).await,
         TaskCommand::Verify(args) => verify::run(client, args, format).await,
         TaskCommand::Compare { name, period } => compare::run(client, &name, period, format).await,
+        TaskCommand::Topics { name, topic } => {
+            copy_views::topics(client, &name, topic, format).await
+        }
+        TaskCommand::Groups { name } => copy_views::groups(client, &name, format).await,
         TaskCommand::Cutover(args) => cutover::run(client, args, format).await,
         TaskCommand::Translate(args) => translate::run(client, args, format).await,
         TaskCommand::Get { names, document: true, short } => {

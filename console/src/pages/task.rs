@@ -6,6 +6,8 @@ mod activity;
 pub(crate) mod catch_up;
 mod compare;
 mod consumer;
+mod copy_groups;
+mod copy_topics;
 mod cutover;
 mod objects;
 mod overview;
@@ -27,6 +29,8 @@ use tidewire_shared::Remedy;
 
 pub(crate) use self::activity::{history, logs, shards};
 pub(crate) use self::compare::compare;
+pub(crate) use self::copy_groups::groups;
+pub(crate) use self::copy_topics::topics;
 pub(crate) use self::cutover::cutover;
 pub(crate) use self::objects::{partitions, tables};
 pub(crate) use self::overview::overview;
@@ -135,18 +139,21 @@ impl<'a> TaskHeader<'a> {
 
     /// Returns the path suffix and the label of each tab.
     fn tabs(&self) -> Vec<(&'static str, &'static str)> {
-        let objects =
-            if self.task.is_copy() { ("/partitions", "Partitions") } else { ("/tables", "Tables") };
-        let mut tabs = vec![
-            ("", "Overview"),
-            ("/records", "Records"),
-            objects,
+        let mut tabs = vec![("", "Overview"), ("/records", "Records")];
+        if !self.task.is_copy() {
+            tabs.push(("/tables", "Tables"));
+        } else if self.lists_topics() {
+            tabs.extend([("/topics", "Topics"), ("/groups", "Groups")]);
+        } else {
+            tabs.push(("/partitions", "Partitions"));
+        }
+        tabs.extend([
             ("/shards", "Shards"),
             ("/logs", "Logs"),
             ("/history", "History"),
             ("/precheck", "Precheck"),
             ("/yaml", "YAML"),
-        ];
+        ]);
         tabs.retain(|(suffix, _)| *suffix != "/records" || self.cx.may("TailTask"));
         if self.task.name.ends_with(REHEARSAL_SUFFIX) && self.cx.may("CompareTask") {
             tabs.push(("/compare", "Compare"));
@@ -155,6 +162,16 @@ impl<'a> TaskHeader<'a> {
             tabs.push(("/translate", "Offsets"));
         }
         tabs
+    }
+
+    /// Whether the coordinator lists a copy's topics and groups, as it does from release 0.7.0.
+    fn lists_topics(&self) -> bool {
+        self.cx.may("ListCopyTopics")
+    }
+
+    /// Whether the page belongs to a tab. The partitions are a detail of the topics.
+    fn is_in_tab(&self, suffix: &str) -> bool {
+        self.is_at(suffix) || (suffix == "/topics" && self.is_at("/partitions"))
     }
 
     fn is_at(&self, suffix: &str) -> bool {

@@ -16,6 +16,9 @@ use crate::paging::{Paged, SearchWords};
 use crate::remedy::RenderRemedy;
 use crate::sorting::{Headings, SortableColumns};
 
+/// The smallest lag that fills its bar, so that a few offsets do not look like a backlog.
+const FULL_BAR_LAG_MIN: i64 = 10_000;
+
 #[derive(Template)]
 #[template(path = "task/tables.html")]
 struct Tables<'a> {
@@ -74,6 +77,8 @@ pub(crate) async fn tables(cx: Arc<RequestContext>) -> PageResult {
 #[template(path = "task/partitions.html")]
 struct Partitions<'a> {
     page: &'a TaskHeader<'a>,
+    /// The only topic to show, or an empty string.
+    only_topic: &'a str,
     partitions: Paged<Partition<'a>>,
     headings: Headings,
     /// The paused and cut-over topics, with their states.
@@ -94,6 +99,9 @@ struct Partition<'a> {
 pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
     let page = &TaskHeader::fetch(&cx).await?;
     let search = SearchWords::new(cx.params.get("search"));
+    let only_topic = cx.params.get("topic");
+    let is_shown =
+        |topic: &str| (only_topic.is_empty() || topic == only_topic) && search.matches(&[topic]);
     let with_problems: BTreeSet<_> =
         page.task.problems().iter().flat_map(|problem| &problem.names).collect();
 
@@ -102,7 +110,7 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
     let mut partitions = Vec::new();
     for shard in &page.task.shards {
         let reported = shard.report.iter().flat_map(|report| &report.partitions);
-        partitions.extend(reported.filter(|partition| search.matches(&[&partition.topic])).map(
+        partitions.extend(reported.filter(|partition| is_shown(&partition.topic)).map(
             |progress| {
                 let lag = progress.source.saturating_sub(progress.durable).max(0);
                 let has_problem = with_problems.contains(&progress.topic);
@@ -114,7 +122,7 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
     partitions.sort_by_key(|partition| {
         (Reverse(partition.lag), &partition.progress.topic, partition.progress.partition)
     });
-    let lag_max = partitions.first().map_or(0, |partition| partition.lag).max(1);
+    let lag_max = partitions.first().map_or(0, |partition| partition.lag).max(FULL_BAR_LAG_MIN);
 
     let headings = SortableColumns::new(&cx.uri, &mut partitions)
         .text("Source topic", |row| &row.progress.topic)
@@ -129,12 +137,8 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
         .headings();
     let partitions = Paged::new(partitions, cx.params.number("page"));
 
-    let mut held: Vec<_> = page
-        .task
-        .held_topics
-        .iter()
-        .filter(|(topic, _)| search.matches(&[topic.as_str()]))
-        .collect();
+    let mut held: Vec<_> =
+        page.task.held_topics.iter().filter(|(topic, _)| is_shown(topic.as_str())).collect();
     held.sort();
-    page.render(&Partitions { page, partitions, headings, held, lag_max })
+    page.render(&Partitions { page, only_topic, partitions, headings, held, lag_max })
 }
