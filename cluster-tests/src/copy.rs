@@ -3,6 +3,7 @@
 mod gaps;
 mod generator;
 mod stream;
+mod views;
 
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use crate::task::{FaultTarget, Task};
 pub use gaps::{QUICK_CLEANER, topic_with_gaps};
 pub use generator::RecordGenerator;
 pub use stream::{Shape, Stream};
+pub use views::ViewedTopic;
 
 /// The name of a [`CopyTask`].
 pub const COPY: &str = "mirror";

@@ -104,6 +104,9 @@ pub enum Invariant {
     /// The commands of that problem end it.
     #[strum(to_string = "21: the remedy of sabotage works")]
     Remedied,
+    /// `task topics` and `task groups` of a copy agree with the reader.
+    #[strum(to_string = "22: the lists of topics and groups are true")]
+    TrueViews,
 }
 
 /// A broken invariant.

@@ -113,7 +113,12 @@ impl<'e> Saboteur<'e> {
 
     pub(super) fn step(&mut self, Step { verb, argument, .. }: &Step) -> Result<()> {
         match verb {
-            Verb::Set | Verb::ReleaseTimers | Verb::Sample | Verb::Check => {}
+            Verb::Set | Verb::ReleaseTimers | Verb::Sample => {}
+            Verb::Check => {
+                let checked = self.victim.check_views(&self.cluster);
+                checked
+                    .map_err(|error| self.broken(Invariant::TrueViews, &format!("{error:#}")))?;
+            }
             Verb::Sabotage => {
                 // A snapshot that saw the rows would repeat them, and a purge could then lose none.
                 self.cluster.wait(&self.task, "caught-up", TIMEOUT)?;

@@ -2,6 +2,7 @@
 
 mod migration;
 mod verdicts;
+mod views;
 
 use std::ops::Range;
 
@@ -35,6 +36,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("copy-sample", verdicts::sample)
         .with_flags("short_intervals,comparison_retry=1s,few_compared_records"),
     GROUPS,
+    Scenario::new("copy-views", views::topics_and_groups),
     Scenario::new("copy-cutover", cutover),
     Scenario::new("copy-cutover-unused", cutover_of_unused_topic),
     Scenario::new("copy-cutover-refused", migration::refused_cutover),

@@ -1,6 +1,7 @@
 //! The web console.
 
 mod access;
+mod copy_views;
 mod cutover;
 mod import;
 mod operations;

@@ -32,6 +32,7 @@ mod topic_changes;
 mod translate;
 mod verdicts;
 mod verify;
+mod views;
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::oracle::CopyProof;

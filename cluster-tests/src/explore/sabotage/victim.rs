@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use postgres::Client;
 use tidewire_testbed::document::Document;
 use tidewire_testbed::reader::{Reader, Record};
+use tidewire_testbed::wait;
 use tidewire_testbed::writer::ProducerRecord;
 
+use crate::cluster::TestCluster;
+use crate::copy::ViewedTopic;
 use crate::explore::servers::RunServers;
 use crate::servers::{Broker, wait_for_markers};
 
@@ -93,6 +96,35 @@ impl<'e> Victim<'e> {
             ..ProducerRecord::value(format!("{number} {}", rand::random::<u64>()))
         });
         self.kafka.send(&self.name(object), &records.collect::<Vec<_>>());
+        Ok(())
+    }
+
+    /// Compares the lists of a copy's topics and groups with the broker. The task has no
+    /// `syncGroups`, so a group must have its lag, and must not be ready.
+    pub(super) fn check_views(&self, cluster: &TestCluster) -> Result<()> {
+        if self.database.is_some() {
+            return Ok(());
+        }
+        let task = self.task.as_str();
+        for object in OBJECTS {
+            let name = self.name(object);
+            let copy = self.target(object);
+            let viewed =
+                ViewedTopic { source: self.kafka, name: &name, target: self.kafka, copy: &copy };
+            wait::until("the topic is listed as copied", || {
+                viewed.check_topic(&cluster.json(&["task", "topics", task, "--topic", &name])?)
+            })?;
+
+            if object == *OBJECTS.end() {
+                Reader::as_group(self.kafka, (task, true), &name, 1)?;
+                let group = wait::until("the group is listed", || -> Result<Option<_>> {
+                    let report = cluster.json(&["task", "groups", task])?;
+                    let group = viewed.check_group(&report, task)?;
+                    Ok(group["sourceLag"].is_u64().then_some(group))
+                })?;
+                ensure!(group["state"] == "unknown", "{group}");
+            }
+        }
         Ok(())
     }
 

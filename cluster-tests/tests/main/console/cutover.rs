@@ -19,12 +19,17 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     task.prove(&["orders", "clicks"]);
     let browser = &Browser::start()?;
     let open = |tab: &str| open(browser, &task.cluster, &format!("/tasks/mirror/{tab}"));
-    open("partitions?search=clicks")?;
+    open("topics?search=clicks")?;
     browser.click("Pause topic")?;
-    browser.wait_for("#partitions", "Paused")?;
+    browser.wait_for("main .flush", "Paused")?;
     inspect(browser, "topic-paused")?;
     browser.click("Resume")?;
     task.wait_for(|status| status["heldTopics"] == json!({}));
+
+    // The address of earlier releases still works.
+    open("partitions?search=orders")?;
+    browser.wait_for("#partitions", "orders")?;
+    assert_eq!(browser.run("return document.querySelector('progress.lag').max", &[])?, 10_000);
 
     task.target.write("orders", "foreign", 0..1);
     open("verify")?;
