@@ -205,7 +205,7 @@ pub(crate) enum TaskCommand {
   tidewire task translate mirror orders:0:1200 orders:1:980
   tidewire task translate mirror --reverse -o json < offsets.txt")]
     Translate(TranslateArgs),
-    /// Show the state of tasks.
+    /// Show the source, target, progress, last verdict and problems of tasks.
     #[command(after_help = "Examples:
   tidewire task get orders -o json
   tidewire task get orders --document --short > orders.yaml")]
@@ -221,7 +221,7 @@ pub(crate) enum TaskCommand {
         #[arg(long, requires = "document")]
         short: bool,
     },
-    /// Show the state of tasks with all their tables, their history and their document.
+    /// Show the state of tasks with all their shards and tables, their history and their document.
     #[command(after_help = "Example:
   tidewire task describe orders")]
     Describe {

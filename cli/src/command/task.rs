@@ -37,7 +37,9 @@ use crate::output::history::{HistoryView, history_table};
 use crate::output::indicators::{IndicatorsView, indicators_table};
 use crate::output::leftovers::{LeftoversView, leftovers_table};
 use crate::output::precheck::{PrecheckView, precheck_table};
-use crate::output::task::{TaskView, state_table, tables, task_list, task_table, verdicts};
+use crate::output::task::{
+    TaskView, state_table, tables, task_details, task_list, task_table, verdicts,
+};
 use crate::output::{OutputFormat, print, print_json, progress, warn, write};
 
 /// Timeout for prechecks and deletions, which contact servers that may be slow or unreachable.
@@ -251,7 +253,7 @@ async fn describe(
     let history = history(client, name).await?;
     print(format, &view, |wide| {
         let parts = [
-            Some(task_table(&view, wide)),
+            Some(task_details(&view, wide)),
             tables::activity_table(&view),
             verdicts::verdict_table(&view),
             Some(history_table(&history)),

@@ -42,7 +42,7 @@ pub(crate) use self::verify::{ConsoleVerification, verify};
 use super::confirm::Confirmation;
 use super::precheck::{PrecheckForm, WaiverOptions, update_waivers};
 use crate::context::{PageResult, RequestContext, redirect};
-use crate::document::EditableDocument;
+use crate::document::{EditableDocument, complete_document, short_document};
 use crate::format::{FormatText, FormatTime};
 
 /// The actions in the More menu, each with the hint that is shown while it is not offered.
@@ -252,5 +252,5 @@ pub(crate) async fn download(cx: Arc<RequestContext>) -> PageResult {
 
 fn document(task: &ReportedTask, is_complete: bool) -> Result<EditableDocument, CommandError> {
     let spec = task.spec()?;
-    Ok(if is_complete { EditableDocument::of(&spec) } else { EditableDocument::shortest(&spec) })
+    Ok(if is_complete { complete_document(&spec) } else { short_document(&spec) })
 }

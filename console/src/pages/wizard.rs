@@ -24,7 +24,7 @@ pub(crate) use self::draft::WizardDraft;
 use self::draft::{TaskSide, WizardStep};
 use super::task::ReportedTask;
 use crate::context::{PageResult, RequestContext, redirect};
-use crate::document::EditableDocument;
+use crate::document::{EditableDocument, complete_document};
 use crate::session::random_id;
 
 const CDC: &str = "postgres_to_kafka";
@@ -50,7 +50,7 @@ impl<'a> WizardFrame<'a> {
     fn new(cx: &'a RequestContext, draft: &'a WizardDraft, step: WizardStep) -> Self {
         let problems =
             if draft.validated.contains(&step) { draft.problems(step) } else { Vec::new() };
-        Self { cx, draft, step, problems, yaml: draft.document.yaml() }
+        Self { cx, draft, step, problems, yaml: draft.shown(&draft.document).yaml() }
     }
 
     fn render(&self, step: &impl Template) -> PageResult {
@@ -71,9 +71,7 @@ pub(crate) async fn modify(cx: Arc<RequestContext>) -> PageResult {
     cx.require("ApplyTask")?;
     let task = ReportedTask::fetch(&cx, &cx.name()).await?;
     let base = Some((task.id.clone(), task.revision));
-    // Edit the document with all defaults filled in, so that changing one key does not change the
-    // default of another key.
-    let mut draft = WizardDraft::new(EditableDocument::of(&task.spec()?), base);
+    let mut draft = WizardDraft::new(complete_document(&task.spec()?), base);
     draft.immutable = task.reported.immutable_keys;
     open(&cx, draft, WizardStep::Objects)
 }
@@ -118,7 +116,9 @@ pub(crate) async fn discard(cx: Arc<RequestContext>) -> PageResult {
 }
 
 pub(crate) async fn download(cx: Arc<RequestContext>) -> PageResult {
-    super::download(&find(&cx)?.lock().await.document)
+    let shared = find(&cx)?;
+    let draft = shared.lock().await;
+    super::download(&draft.shown(&draft.document))
 }
 
 pub(crate) async fn step(cx: Arc<RequestContext>) -> PageResult {

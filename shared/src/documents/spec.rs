@@ -6,6 +6,7 @@
 
 mod compare;
 mod debezium;
+mod endpoints;
 mod format;
 mod kafka_task;
 mod login;

@@ -14,7 +14,7 @@ use tidewire_shared::status::precheck::PrecheckReport;
 use super::columns::ColumnList;
 use super::selection::SelectionKeys;
 use crate::context::RequestContext;
-use crate::document::{EditableDocument, digest, problem};
+use crate::document::{EditableDocument, digest, problem, shortened};
 use crate::format::FormatText;
 use crate::pages::connections::TestResult;
 
@@ -178,6 +178,12 @@ impl WizardDraft {
             Some(_) => format!("Modify {}", self.document.text("name")),
             None => format!("New task: {}", self.document.kind().label()),
         }
+    }
+
+    /// Returns a version of the draft's document as the user reads it. That of an existing task has
+    /// all defaults filled in, which are left out here.
+    pub(super) fn shown(&self, document: &EditableDocument) -> EditableDocument {
+        if self.base.is_some() { shortened(document) } else { document.clone() }
     }
 
     pub(super) fn is_copy(&self) -> bool {

@@ -122,7 +122,7 @@ fn only_shard(task: &Task) -> Result<ShardId, Status> {
             let message =
                 format!("has {} shards, which must be moved individually", task.shard_count());
             let number = first.map_or(0, |shard| shard.index);
-            let remedy = Remedy::run("list the shards", format!("tidewire task get {name}"))
+            let remedy = Remedy::run("list the shards", format!("tidewire task describe {name}"))
                 .then(format!("specify a shard, such as {name}/{number}"));
             Err(error::invalid(&format!("task {name}"), &message, remedy))
         }
