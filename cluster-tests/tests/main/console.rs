@@ -6,6 +6,7 @@ mod cutover;
 mod import;
 mod operations;
 mod pages;
+mod pictures;
 mod problems;
 mod records;
 mod wizard;

@@ -38,7 +38,7 @@ const CLUSTER_PAGES: &str = "
 const TASK_PAGES: &str =
     "records shards logs history precheck yaml verify compare rewind rename terminate delete";
 const CDC_PAGES: &str = "tables snapshot repair catch-up-and-release";
-const COPY_PAGES: &str = "partitions cutover translate";
+const COPY_PAGES: &str = "topics groups partitions cutover translate";
 
 /// Starts a copy in which one topic has lost its source and another its target.
 fn start_copy() -> Result<CopyTask> {

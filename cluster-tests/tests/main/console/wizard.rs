@@ -260,9 +260,9 @@ fn copy_task_is_created_repaired_rewound_and_terminated() -> Result<()> {
     browser.click("Start task")?;
     browser.wait_for("#phase", "Synchronizing")?;
     assert_eq!(copied(cluster), ["old", "b", "c"]);
-    browser.click("Partitions")?;
-    browser.wait_for("#partitions", "console-copy-from")?;
-    inspect(browser, "task-partitions")?;
+    browser.click("Topics")?;
+    browser.wait_for("#topic-list", "console-copy-from")?;
+    inspect(browser, "wizard-copy-topics")?;
 
     browser.click("Pause")?;
     browser.wait_for("#phase", "Paused")?;

@@ -50,7 +50,7 @@ pub(crate) async fn hold_topic(cx: Arc<RequestContext>) -> PageResult {
     } else {
         client.call(&object, request, Admin::resume_topics).await
     };
-    recorded(&format!("/tasks/{}/partitions", response?.task.unwrap_or_default().name))
+    recorded(&format!("/tasks/{}/topics", response?.task.unwrap_or_default().name))
 }
 
 pub(crate) async fn terminate(cx: Arc<RequestContext>) -> PageResult {

@@ -10,14 +10,12 @@ use tidewire_proto::task::v1::PartitionProgress;
 use tidewire_shared::{TableReport, TableState, TopicVerdict};
 
 use super::TaskHeader;
+use crate::chart::FULL_LAG_MIN;
 use crate::context::{PageResult, RequestContext};
 use crate::format::{FormatNumber, FormatText, FormatTime};
 use crate::paging::{Paged, SearchWords};
 use crate::remedy::RenderRemedy;
 use crate::sorting::{Headings, SortableColumns};
-
-/// The smallest lag that fills its bar, so that a few offsets do not look like a backlog.
-const FULL_BAR_LAG_MIN: i64 = 10_000;
 
 #[derive(Template)]
 #[template(path = "task/tables.html")]
@@ -122,7 +120,7 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
     partitions.sort_by_key(|partition| {
         (Reverse(partition.lag), &partition.progress.topic, partition.progress.partition)
     });
-    let lag_max = partitions.first().map_or(0, |partition| partition.lag).max(FULL_BAR_LAG_MIN);
+    let lag_max = full_bar_lag(partitions.first().map_or(0, |partition| partition.lag));
 
     let headings = SortableColumns::new(&cx.uri, &mut partitions)
         .text("Source topic", |row| &row.progress.topic)
@@ -141,4 +139,20 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
         page.task.held_topics.iter().filter(|(topic, _)| is_shown(topic.as_str())).collect();
     held.sort();
     page.render(&Partitions { page, only_topic, partitions, headings, held, lag_max })
+}
+
+/// Returns the lag that fills a bar. A few offsets must not look like a backlog.
+fn full_bar_lag(largest_lag: i64) -> i64 {
+    largest_lag.max(i64::from(FULL_LAG_MIN))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bar_is_full_only_at_a_lag_that_also_fills_the_chart() {
+        let full = i64::from(FULL_LAG_MIN);
+        assert_eq!([0, 1, full, 5 * full].map(full_bar_lag), [full, full, full, 5 * full]);
+    }
 }
