@@ -145,6 +145,8 @@ impl Feature {
     pub const GENERATED_COLUMNS: Self = Self { version: 7, name: "publishing generated columns" };
     /// The commands that store the verdicts of a copy, its scheduled comparisons, and their key.
     pub const COPY_VERDICTS: Self = Self { version: 7, name: "`verifyInterval` of a copy" };
+    /// The work order that reads a copy's consumer groups in both clusters.
+    pub const COPY_GROUPS: Self = Self { version: 7, name: "`tidewire task groups`" };
     /// Storing the position of a shard with many tables or partitions in several records.
     pub const SPLIT_POSITIONS: Self = Self { version: 7, name: "storing positions in parts" };
 }

@@ -116,8 +116,7 @@ fn of_verification(start: &pb::VerifyStart) -> Option<Feature> {
 }
 
 fn of_cutover(order: &pb::Cutover) -> Feature {
-    // Surveys have come with the same cluster version as the verdicts of a copy.
-    if order.is_survey { Feature::COPY_VERDICTS } else { Feature::OFFSET_MAPS }
+    if order.is_survey { Feature::COPY_GROUPS } else { Feature::OFFSET_MAPS }
 }
 
 fn of_copy(task: &Option<pb::CopyTask>) -> Option<Feature> {
@@ -153,6 +152,6 @@ objects: [{tables: [public.orders], topic: orders}]
         assert_eq!(pb::WeighWal { spec, ..Default::default() }.feature(), None);
         assert_eq!(pb::Tail::default().feature(), Some(Feature::TAIL));
         let survey = pb::Cutover { is_survey: true, ..Default::default() };
-        assert_eq!(survey.feature().map(|feature| feature.version), Some(7));
+        assert_eq!(survey.feature(), Some(Feature::COPY_GROUPS));
     }
 }
