@@ -10,6 +10,7 @@ use tidewire_shared::{NodeName, Remedy};
 use tidewire_tls::CertificateRole;
 
 use super::cluster::view;
+use super::setup::listen_address;
 use crate::args::membership::{AddMemberArgs, MembershipCommand, RevokeArgs};
 use crate::output::certificate::{CertificatesView, certificate_tables};
 use crate::output::cluster::{MemberView, member_table, quorum_summary};
@@ -95,8 +96,7 @@ async fn add(
 
 fn start_instructions(member: &MemberView, members: &[MemberView]) -> String {
     let MemberView { id, address, .. } = member;
-    let port = address.rsplit(':').next().unwrap_or_default();
-    let wildcard = if address.starts_with('[') { "[::]" } else { "0.0.0.0" };
+    let listen = listen_address(address);
     let running: Vec<_> =
         members.iter().filter(|other| other.healthy).map(|other| &*other.address).collect();
     let credentials = if members.iter().any(|member| member.tls_mode().is_some()) {
@@ -107,7 +107,7 @@ fn start_instructions(member: &MemberView, members: &[MemberView]) -> String {
     };
     format!(
         "start it with an empty data directory:\n  tidewire coordinator --name {id} --listen \
-         {wildcard}:{port} --advertise {address} --data-dir DIR --join {}{credentials}",
+         {listen} --advertise {address} --data-dir DIR --join {}{credentials}",
         running.join(",")
     )
 }
@@ -172,4 +172,25 @@ async fn transfer(
             format!("leadership transferred from {previous_leader} to {leader}")
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_proto::admin::v1::Member;
+
+    use super::*;
+
+    #[test]
+    fn new_member_with_a_loopback_address_is_told_to_listen_only_there() {
+        for (address, listen) in [
+            ("127.0.0.1:7403", "127.0.0.1:7403"),
+            ("[::1]:7403", "[::1]:7403"),
+            ("c4.example:7400", "0.0.0.0:7400"),
+            ("[fd00::4]:7400", "[::]:7400"),
+        ] {
+            let member = Member { address: address.to_owned(), ..Default::default() };
+            let text = start_instructions(&member.into(), &[]);
+            assert!(text.contains(&format!("--listen {listen} --advertise {address} ")), "{text}");
+        }
+    }
 }

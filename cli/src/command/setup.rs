@@ -13,6 +13,7 @@ use tidewire_shared::Period;
 use tidewire_tls::issue::MemberCertificate;
 use tidewire_tls::{CertificateRole, PeerIdentity};
 
+pub(super) use self::init::listen_address;
 use crate::args::CommonArgs;
 use crate::args::setup::{CertificateArgs, IssueArgs, SetupCommand};
 use crate::cert_dir::{self, CA_CERT, CERT};

@@ -105,7 +105,7 @@ impl LeaderHandle {
             self.complete_step(0, victim, REPLY_TIMEOUT, || step.clone()).await?;
         } else if fault == DrillFault::KillLeader && !self.allow_drills {
             let object = format!("coordinator {}", plan.victim.name());
-            let remedy = "restart the coordinators with --allow-drills";
+            let remedy = "restart the coordinators with --allow-drills (allowDrills: true)";
             return Err(refused(&object, "does not allow drills", remedy));
         }
         Ok(plan)

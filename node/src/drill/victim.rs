@@ -119,8 +119,9 @@ impl VictimRole {
         if self.allowed {
             return Ok(());
         }
-        Err(refusal("does not allow drills")
-            .remedy("restart it with --allow-drills, or use --fault drain-node"))
+        Err(refusal("does not allow drills").remedy(
+            "restart it with --allow-drills (allowDrills: true), or use --fault drain-node",
+        ))
     }
 }
 

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tidewire_client::CommandError;
 use tidewire_coordinator::{create_key_file, generate_token, hash_token};
+use tidewire_shared::HostPort;
 use tidewire_tls::issue::{CertificateAuthority, IssuedCertificate};
 use tidewire_tls::{CertificateRole, PeerIdentity};
 
@@ -57,7 +58,9 @@ impl Member<'_> {
             (None, []) => " --name NAME",
             // The shared configuration has the listen address of the first coordinator.
             (None, [first, others @ ..])
-                if others.iter().any(|other| listen_address(other) != listen_address(first)) =>
+                if others.iter().any(|other| {
+                    listen_address(&other.address()) != listen_address(&first.address())
+                }) =>
             {
                 " --name NAME --listen HOST:PORT --advertise HOST:PORT --data-dir DIR"
             }
@@ -241,7 +244,7 @@ fn coordinator_config(
         .map(|coordinator| (coordinator.name.as_str(), coordinator.address()));
     Ok(json!({
         "name": name,
-        "listen": listen_address(coordinator),
+        "listen": listen_address(&coordinator.address()),
         "advertise": coordinator.address(),
         "dataDir": data_dir.to_string_lossy(),
         "peers": peers.collect::<BTreeMap<_, _>>(),
@@ -251,15 +254,17 @@ fn coordinator_config(
     }))
 }
 
-/// Returns the coordinator's own address if that is a loopback address. Any other host may be a
-/// name or a NAT address that no interface has, so the coordinator listens on all interfaces.
-fn listen_address(coordinator: &CoordinatorAddress) -> String {
-    let CoordinatorAddress { host, port, .. } = coordinator;
+/// Returns a coordinator's `advertised` address if that is a loopback address. Any other host may
+/// be a name or a NAT address that no interface has, so the coordinator listens on all interfaces.
+pub(in crate::command) fn listen_address(advertised: &str) -> String {
+    let Some(HostPort { host, port }) = HostPort::parse(advertised) else {
+        return advertised.to_owned();
+    };
     let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
     let is_loopback = host.trim_end_matches('.').eq_ignore_ascii_case("localhost")
         || ip.is_ok_and(|ip| ip.to_canonical().is_loopback());
     if is_loopback {
-        coordinator.address()
+        advertised.to_owned()
     } else if host.starts_with('[') {
         format!("[::]:{port}")
     } else {

@@ -180,7 +180,7 @@ fn idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused() -> Resu
     assert!(report["measuredFrom"] == "takeover" && report["records"] == 0, "{report}");
 
     for fault in ["kill-node", "freeze-node", "isolate-node"] {
-        assert_refused(&task, fault, "--allow-drills");
+        assert_refused(&task, fault, "--allow-drills (allowDrills: true)");
     }
     finish(start_with_limit(&task, "drain-node", "1ms"), &["interruption"]);
     task.pause();
