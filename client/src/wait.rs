@@ -9,7 +9,7 @@ use std::time::Duration;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, optional};
 use tidewire_proto::position::v1::SourceEnd;
-use tidewire_shared::status::precheck::PrecheckReport;
+use tidewire_shared::status::precheck::{CheckItem, PrecheckReport};
 use tidewire_shared::{Desired, Phase, Remedy, TopicHold};
 use tonic::Status;
 
@@ -216,7 +216,14 @@ fn snapshots_done(task: &pb::Task, with_unpublished: bool) -> bool {
 fn precheck_failure(task: &pb::Task) -> Result<String, ConvertError> {
     let report: Option<PrecheckReport> = optional("precheck", task.precheck.clone())?;
     let item = report.iter().flat_map(|report| &report.items).find(|item| item.blocks());
-    let cause = item.map(|item| format!(" at {}: {:.500}", item.name, item.message));
+    let cause = item.map(|item| {
+        let place = if item.name == CheckItem::NOT_RUN {
+            String::new()
+        } else {
+            format!(" at {}", item.name)
+        };
+        format!("{place}: {:.500}", item.fault().message)
+    });
     Ok(format!("has failed its precheck{}", cause.unwrap_or_default()))
 }
 
@@ -238,6 +245,7 @@ fn pending_snapshots(task: &pb::Task) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use tidewire_proto::task::v1::ShardReport;
+    use tidewire_shared::status::precheck::CheckResult;
 
     use super::*;
 
@@ -272,5 +280,27 @@ mod tests {
         }
         assert_eq!("paused".parse(), Ok(WaitCondition::Phase(Phase::Paused)));
         assert!("done".parse::<WaitCondition>().unwrap_err().contains("snapshots-done"));
+    }
+
+    #[test]
+    fn failed_precheck_says_what_was_found_and_names_only_an_item_that_ran() {
+        for (name, expected) in [
+            (CheckItem::NOT_RUN, ": could not run: file /etc/pw: is not allowed"),
+            ("source_connect", " at source_connect: file /etc/pw: is not allowed"),
+        ] {
+            let item = CheckItem {
+                name: name.to_owned(),
+                result: CheckResult::Fail,
+                found: "file /etc/pw".to_owned(),
+                message: "is not allowed".to_owned(),
+                remedy: Remedy::default(),
+                overridable: false,
+                waiver: None,
+                setting: None,
+            };
+            let precheck = Some(PrecheckReport { at_ms: 1, items: vec![item] }.into());
+            let text = precheck_failure(&pb::Task { precheck, ..Default::default() }).unwrap();
+            assert_eq!(text, format!("has failed its precheck{expected}"));
+        }
     }
 }

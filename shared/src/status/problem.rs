@@ -139,6 +139,13 @@ impl Problem {
         Some(Self::new(ProblemKind::WalRetained, fault).caused_by("wal_budget"))
     }
 
+    /// Whether the problem has several tables or topics, and its object does not name all of them.
+    /// Only then are its names listed separately.
+    #[must_use]
+    pub fn object_omits_names(&self) -> bool {
+        self.names.len() > 1 && !self.object.contains(&self.names.join(", "))
+    }
+
     /// Sets a more specific cause than the kind of its error.
     #[must_use]
     pub fn caused_by(self, cause: &str) -> Self {

@@ -88,7 +88,7 @@ fn paragraph(problem: &Problem, limit: usize, now: WallTime) -> String {
     let mut lines =
         vec![format!("{}{age}: {}", problem.kind.label(), escape_line(&problem.object))];
 
-    if problem.names.len() > 1 {
+    if problem.object_omits_names() {
         let (shown, omitted) = problem.names.split_at(limit.min(problem.names.len()));
         let more =
             if omitted.is_empty() { String::new() } else { format!(" and {} more", omitted.len()) };

@@ -164,6 +164,23 @@ mod tests {
     }
 
     #[test]
+    fn names_are_listed_separately_only_if_the_object_omits_some() {
+        let problem = |count| {
+            let faults = TOPICS.into_iter().take(count).map(|name| {
+                let fault = Fault::new(FaultKind::SourceState, format!("table {name}"), "is gone");
+                (name.to_owned(), fault)
+            });
+            of_tables(ProblemKind::LeftOut, faults).remove(0)
+        };
+        let omits = [1, 2, 3, 4].map(|count| problem(count).object_omits_names());
+        assert_eq!(omits, [false, false, false, true]);
+
+        // A leader of release 0.6.0 only counts the tables.
+        let counted = Problem { object: "each of 2 tables".to_owned(), ..problem(2) };
+        assert!(counted.object_omits_names());
+    }
+
+    #[test]
     fn merged_object_keeps_the_words_around_the_name() {
         for (object, merged) in [
             ("topic NAME", "each of 2 topics (carts, clicks)"),
