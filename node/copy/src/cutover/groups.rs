@@ -25,8 +25,8 @@ const STREAMS_SUFFIXES: [&str; 4] = [
 /// kafka-go's default client ID is `PROGRAM@HOST`, followed by this.
 const KAFKA_GO: &str = "(github.com/segmentio/kafka-go)";
 
-/// The maximum number of offset resets that one remedy lists. The next cutover lists the partitions
-/// that remain.
+/// The maximum number of topics or partitions that the commands of one remedy cover. The next
+/// cutover lists those that remain.
 const RESETS_MAX: usize = 20;
 
 /// The circumstances under which groups are checked.
@@ -132,16 +132,19 @@ impl GroupChecks<'_> {
                 group.is_synchronized && partition.is_orphaned() && !self.cut_over.contains(topic)
             })
             .collect();
-        let (partitions, ((first_topic, _), _)) =
-            list_partitions(&offsets, |_| true).zip(offsets.first())?;
+        let partitions = list_partitions(&offsets, |_| true)?;
         let message = format!(
             "no longer has offsets on the source in {partitions}, but still has their translations on the target"
         );
-        let remedy = Remedy::run(
+        let remedy = Remedy::from(
             "if the group should start by auto.offset.reset, delete its offsets in each \
              target topic",
-            self.offsets_command(group, "--delete-offsets", first_topic),
-        );
+        )
+        .commands(for_each_topic(
+            &offsets,
+            |_| true,
+            |topic| self.delete_command(group, topic),
+        ));
         Some(finding("orphaned", group, message, remedy))
     }
 
@@ -219,16 +222,21 @@ impl GroupChecks<'_> {
         let is_unexplained = |partition: &GroupPartition| {
             partition.has_moved() && !partition.has_moved_exactly(group.on_target)
         };
-        let (partitions, ((first_topic, _), _)) = list_partitions(offsets, is_unexplained)
-            .zip(offsets.iter().find(|(_, partition)| is_unexplained(partition)))?;
+        let partitions = list_partitions(offsets, is_unexplained)?;
         let message = format!(
             "has offsets of its own in the copies of {partitions}, which are not known to continue those on the source"
         );
-        let remedy = Remedy::run(
+        let remedy = Remedy::from(
             "unless the group should start at those offsets, delete them in each target topic",
-            self.offsets_command(group, "--delete-offsets", first_topic),
-        );
+        )
+        .commands(for_each_topic(offsets, is_unexplained, |topic| {
+            self.delete_command(group, topic)
+        }));
         Some(finding("moved", group, message, remedy))
+    }
+
+    fn delete_command(&self, group: &ConsumerGroup, topic: &str) -> String {
+        self.offsets_command(group, "--delete-offsets", topic)
     }
 
     /// Returns the command that changes a group's offsets in the copy of a topic. The topic's name
@@ -307,19 +315,22 @@ pub fn unsupported_client(group: &ConsumerGroup, client_ids: &[String]) -> Optio
 /// Reports a group that has not read source records which the target lacks.
 fn missed(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
     let (count, partitions) = sum_records(offsets, missed_records)?;
-    let (at, first) =
-        offsets.iter().find(|(_, partition)| missed_records(partition).records > 0)?;
     let message = format!(
         "would miss {count} in {partitions}, which it has not read and the target does not have"
     );
-    let (topic, partition) = at;
-    let offset = first.source.as_ref()?.offset;
+    let rewinds = offsets
+        .iter()
+        .filter(|(_, partition)| missed_records(partition).records > 0)
+        .filter_map(|((topic, partition), offsets)| {
+            Some(format!("{topic}/{partition}={}", offsets.source.as_ref()?.offset))
+        });
+    let rewinds: Vec<_> = rewinds.take(RESETS_MAX).collect();
     let remedy = Remedy::from("let the group read those records on the source")
         .or("copy those records by rewinding each partition, which copies the later records \
              twice")
         .commands([
             "tidewire task pause <task> --wait".to_owned(),
-            format!("tidewire task rewind <task> --to {topic}/{partition}={offset} --yes"),
+            format!("tidewire task rewind <task> --to {} --yes", rewinds.join(",")),
             "tidewire task resume <task>".to_owned(),
         ]);
     Some(CutoverFinding {
@@ -363,15 +374,14 @@ fn not_synchronized(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<Cuto
 fn late_commit(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
     let partitions =
         list_partitions(offsets, |partition| group.is_synchronized && has_late_commit(partition))?;
-    let ((first_topic, _), _) = offsets.iter().find(|(_, partition)| has_late_commit(partition))?;
     let message = format!(
         "has committed on the source in {partitions} since its offsets were last translated"
     );
+    let resumes = for_each_topic(offsets, has_late_commit, |topic| {
+        format!("tidewire task resume <task> --topic {topic}")
+    });
     let remedy = Remedy::from("stop it on both clusters")
-        .then(Remedy::run(
-            "resume each topic",
-            format!("tidewire task resume <task> --topic {first_topic}"),
-        ))
+        .then(Remedy::from("resume each topic").commands(resumes))
         .then("cut over again");
     Some(finding("late_commit", group, message, remedy))
 }
@@ -397,6 +407,21 @@ fn list_partitions(offsets: &Offsets<'_>, has: impl Fn(&GroupPartition) -> bool)
     Some(listed(&names.collect::<Vec<_>>(), ", ")).filter(|names| !names.is_empty())
 }
 
+/// Returns the `command` for each topic that has a partition whose offsets satisfy `has`, up to
+/// [`RESETS_MAX`].
+fn for_each_topic(
+    offsets: &Offsets<'_>,
+    has: impl Fn(&GroupPartition) -> bool,
+    command: impl Fn(&str) -> String,
+) -> Vec<String> {
+    let topics: BTreeSet<&str> = offsets
+        .iter()
+        .filter(|(_, partition)| has(partition))
+        .map(|((topic, _), _)| topic.as_str())
+        .collect();
+    topics.into_iter().take(RESETS_MAX).map(command).collect()
+}
+
 /// Sums `count` over the partitions, and lists the partitions that contribute to the sum. Returns
 /// `None` if the sum is zero.
 fn sum_records(
@@ -417,4 +442,76 @@ fn finding(
     let object = format!("{} group {}", group.kind(), group.name.escape_debug());
     let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
     CutoverFinding { name: format!("{kind}:{}", group.name), fault, records: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_samples::{kafka_task, topic_rule};
+
+    use super::*;
+    use crate::OffsetCommit;
+
+    fn commit(metadata: &str) -> OffsetCommit {
+        OffsetCommit { offset: 7, metadata: metadata.to_owned(), acknowledged: None }
+    }
+
+    /// Returns the commands of a finding, for a group with `offsets` in both partitions of the
+    /// topics `t00`, `t01` and so on.
+    fn commands(kind: &str, topic_count: usize, offsets: &GroupPartition) -> Vec<String> {
+        let topics: BTreeSet<_> = (0..topic_count).map(|number| format!("t{number:02}")).collect();
+        let keys = topics.iter().flat_map(|topic| [(topic.clone(), 0), (topic.clone(), 1)]);
+        let group = ConsumerGroup {
+            name: "app".to_owned(),
+            is_synchronized: true,
+            partitions: keys.map(|key| (key, offsets.clone())).collect(),
+            ..ConsumerGroup::default()
+        };
+        let task = KafkaTask { topics: vec![topic_rule(&[], "dr.{topic}")], ..kafka_task() };
+        let cut_over = if kind == "late_commit" { topics } else { BTreeSet::new() };
+        let checks = GroupChecks {
+            task: &task,
+            cut_over: &cut_over,
+            source_topics: &[],
+            groups: &[group],
+            has_unread: &BTreeSet::new(),
+        };
+        let name = format!("{kind}:app");
+        let found = checks.findings().into_iter().find(|found| found.name == name);
+        found.expect("a finding").fault.remedy.all_commands()
+    }
+
+    #[test]
+    fn remedy_has_one_command_for_each_topic_up_to_a_limit() {
+        let unmoved = GroupPartition { source: Some(commit("")), ..GroupPartition::default() };
+        let moved = GroupPartition { target: Some(commit("")), ..unmoved.clone() };
+        let orphaned =
+            GroupPartition { target: Some(commit("tidewire 7")), ..GroupPartition::default() };
+        for (kind, offsets, ending) in [
+            ("orphaned", orphaned, "--delete-offsets --topic dr."),
+            ("moved", moved, "--delete-offsets --topic dr."),
+            ("late_commit", unmoved, "resume <task> --topic "),
+        ] {
+            let printed = commands(kind, 2, &offsets);
+            assert_eq!(printed.len(), 2, "{printed:?}");
+            for (command, topic) in printed.iter().zip(["t00", "t01"]) {
+                assert!(command.ends_with(&format!("{ending}{topic}")), "{command}");
+            }
+            assert_eq!(commands(kind, RESETS_MAX + 1, &offsets).len(), RESETS_MAX);
+        }
+    }
+
+    #[test]
+    fn rewind_covers_each_partition_with_missed_records_up_to_a_limit() {
+        let uncopied = RecordCount { records: 3, is_bound: false };
+        let offsets = GroupPartition {
+            source: Some(commit("")),
+            losses: GroupLosses { uncopied, ..GroupLosses::default() },
+            ..GroupPartition::default()
+        };
+        assert_eq!(
+            commands("missed", 2, &offsets)[1],
+            "tidewire task rewind <task> --to t00/0=7,t00/1=7,t01/0=7,t01/1=7 --yes"
+        );
+        assert_eq!(commands("missed", RESETS_MAX, &offsets)[1].matches('=').count(), RESETS_MAX);
+    }
 }
