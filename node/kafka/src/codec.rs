@@ -106,7 +106,7 @@ fn sample_codecs(
             if let Err(error) =
                 queue.start(sampler.handle, partition, OFFSET_TAIL_BASE - SAMPLE_OFFSETS)
             {
-                sampler.fault = Some(error.fetch_fault(side, sampler.name, partition));
+                sampler.fault = Some(error.partition_fault(side, sampler.name, partition));
                 sampler.pending.remove(&partition);
             }
         }
@@ -118,7 +118,7 @@ fn sample_codecs(
             let Some((code, sampler)) = message.event_code().zip(sampler) else { return };
             let partition = message.partition();
             if code != Code::PartitionEOF {
-                let fault = message.error(code).fetch_fault(side, sampler.name, partition);
+                let fault = message.error(code).partition_fault(side, sampler.name, partition);
                 let is_transient = fault.retry_class() != RetryClass::Permanent;
                 sampler.fault = Some(fault);
                 // librdkafka fetches again after a transient error.

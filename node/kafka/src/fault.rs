@@ -68,12 +68,27 @@ impl KafkaError {
     /// Converts this error to a fault of the cluster on `side`. Connection errors name the broker
     /// instead of `object`.
     pub fn fault_at(&self, side: ClusterSide, object: impl Into<String>) -> Fault {
+        self.fault_of(side, object.into(), "TOPIC/PARTITION")
+    }
+
+    /// Like [`Self::fault_at`], for an error of one partition, which the remedy then names.
+    pub(crate) fn partition_fault(
+        &self,
+        side: ClusterSide,
+        topic: &str,
+        partition: impl Display,
+    ) -> Fault {
+        let object = format!("topic {topic}, partition {partition}");
+        self.fault_of(side, object, &format!("{topic}/{partition}"))
+    }
+
+    fn fault_of(&self, side: ClusterSide, object: String, partition: &str) -> Fault {
         let (kind, remedy) = match side {
             ClusterSide::Target | ClusterSide::Connection => {
                 (kind_of(self.code), remedy_of(self.code, side))
             }
             ClusterSide::Source => {
-                (source_kind_of(self.code), source_remedy_of(self.code, "TOPIC/PARTITION"))
+                (source_kind_of(self.code), source_remedy_of(self.code, partition))
             }
         };
         let remedy = if is_sasl_unexpected(self.code, &self.text) {
@@ -95,22 +110,6 @@ impl KafkaError {
         };
         Fault { is_invalid_timestamp: self.code == Code::InvalidTimestamp, ..fault.remedy(remedy) }
     }
-
-    /// Like [`Self::fault_at`], for an error that a fetch of one partition met.
-    pub(crate) fn fetch_fault(
-        &self,
-        side: ClusterSide,
-        topic: &str,
-        partition: impl Display,
-    ) -> Fault {
-        let fault = self.fault_at(side, format!("topic {topic}, partition {partition}"));
-        match side {
-            ClusterSide::Source => {
-                fault.remedy(source_remedy_of(self.code, &format!("{topic}/{partition}")))
-            }
-            ClusterSide::Target | ClusterSide::Connection => fault,
-        }
-    }
 }
 
 /// Returns the error for a source batch that cannot be read.
@@ -123,7 +122,7 @@ pub fn unreadable_batch(topic: &str, partition: u32, offset: i64, error: BatchEr
         }
     };
     let error = KafkaError { code, text: format!("the batch at offset {offset} {error}") };
-    error.fetch_fault(ClusterSide::Source, topic, partition)
+    error.partition_fault(ClusterSide::Source, topic, partition)
 }
 
 /// Returns the error kind for a code from the source cluster.
@@ -384,6 +383,15 @@ mod tests {
             assert_eq!(fault.kind, kind, "{code:?}");
             assert!(!fault.remedy.text().contains("target"), "{fault:?}");
         }
+    }
+
+    #[test]
+    fn remedy_names_the_partition_that_has_the_error() {
+        let error = KafkaError { code: Code::OffsetOutOfRange, text: String::new() };
+        assert_eq!(
+            error.partition_fault(ClusterSide::Source, "orders", 3).remedy.all_commands(),
+            ["tidewire task rewind <task> --to orders/3=earliest --yes"]
+        );
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::fetched::FetchedRecords;
 use super::leaders::{LeaderLookup, remaining};
 use super::slots::{ConsumerSlots, PartitionRef};
 use super::watch::PartitionWatch;
-use super::{SourceLimits, SourceOutage, SourcePartition, error_object, fetch_error};
+use super::{SourceLimits, SourceOutage, SourcePartition, fetch_error};
 use crate::config::{ClientProperties, KafkaSettings};
 use crate::fault::KafkaError;
 use crate::ffi::{ClientKind, ConsumerQueue, NativeMessage, PartitionList};
@@ -297,7 +297,9 @@ impl SourceConsumer {
         for (partition, registered) in partitions.iter().zip(registered) {
             self.queue
                 .start(self.slots.topic(registered.topic), registered.partition, partition.offset)
-                .map_err(|error| error.fault_at(self.side(), error_object(partition)))?;
+                .map_err(|error| {
+                    error.partition_fault(self.side(), &partition.topic, partition.partition)
+                })?;
         }
         Ok(())
     }
@@ -316,9 +318,11 @@ impl SourceConsumer {
             if partition.leader_epoch.is_some() && partition.offset > 0 {
                 has_epochs = true;
                 let SourcePartition { topic, offset, leader_epoch, .. } = partition;
-                epochs
-                    .push(topic, registered.partition, *offset, *leader_epoch)
-                    .map_err(|error| error.fault_at(self.side(), error_object(partition)))?;
+                epochs.push(topic, registered.partition, *offset, *leader_epoch).map_err(
+                    |error| {
+                        error.partition_fault(self.side(), &partition.topic, partition.partition)
+                    },
+                )?;
             }
         }
         if !has_epochs {

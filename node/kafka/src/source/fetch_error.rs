@@ -27,12 +27,13 @@ pub(crate) fn diagnose(
     match error.code {
         Code::AutoOffsetReset | Code::OffsetOutOfRange | Code::LogTruncation => {
             let watermarks = client.watermarks(topic, partition, REQUEST_TIMEOUT).ok();
-            offset_error(offset, watermarks, error).fetch_fault(side, topic, partition)
+            offset_error(offset, watermarks, error).partition_fault(side, topic, partition)
         }
         code if is_unknown(code) => missing_topic_error(client, side, topic, error),
         _ => {
             let text = format!("{} (at offset {offset})", error.text);
-            let fault = KafkaError { code: error.code, text }.fetch_fault(side, topic, partition);
+            let fault =
+                KafkaError { code: error.code, text }.partition_fault(side, topic, partition);
             if error.code != Code::Unknown {
                 return fault;
             }

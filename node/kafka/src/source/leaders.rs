@@ -43,12 +43,11 @@ impl LeaderLookup {
                 return Ok(());
             };
             if !may_appear(code) || Instant::now() >= retry_deadline {
-                let object = error_object(partition);
                 let error = KafkaError { code, text: code.to_string() };
                 return Err(if is_unknown(code) {
-                    metadata_not_propagated(self.side, object)
+                    metadata_not_propagated(self.side, error_object(partition))
                 } else {
-                    error.fault_at(self.side, object)
+                    error.partition_fault(self.side, &partition.topic, partition.partition)
                 });
             }
             std::thread::sleep(RETRY_INTERVAL.min(remaining(retry_deadline)));

@@ -89,8 +89,8 @@ impl KafkaAdmin {
         let Some((_, described)) = states.into_iter().find(|(name, _)| name == group) else {
             return Ok(false);
         };
-        let described =
-            described.map_err(|error| self.group_fault(group, AclOperation::Describe, &error))?;
+        let described = described
+            .map_err(|error| self.group_fault(group, &[], AclOperation::Describe, &error))?;
         Ok(!matches!(described.state, ClassicGroupState::Empty | ClassicGroupState::Dead))
     }
 
@@ -108,7 +108,7 @@ impl KafkaAdmin {
         let mut client_ids = BTreeMap::new();
         for (name, described) in groups.into_iter().filter(|(name, _)| is_wanted(name)) {
             let described = described
-                .map_err(|error| self.group_fault(&name, AclOperation::Describe, &error))?;
+                .map_err(|error| self.group_fault(&name, &[], AclOperation::Describe, &error))?;
             client_ids.insert(name, described.client_ids);
         }
         Ok(client_ids)
@@ -121,7 +121,7 @@ impl KafkaAdmin {
     /// `SourceDenied` or `TargetDenied` without Describe on the group. Also fails if the cluster is
     /// unreachable.
     pub fn group_offsets(&self, group: &str, timeout: Duration) -> Result<Vec<GroupOffset>, Fault> {
-        self.fetch_offsets(group, None, timeout)
+        self.fetch_offsets(group, &[], None, timeout)
     }
 
     /// Returns the committed offsets of a group in `partitions`, which must not be empty.
@@ -136,27 +136,31 @@ impl KafkaAdmin {
         timeout: Duration,
     ) -> Result<Vec<GroupOffset>, Fault> {
         let mut list = PartitionList::with_capacity(partitions.len());
+        let mut topics = BTreeSet::new();
         for (topic, partition) in partitions {
+            topics.insert(topic.as_str());
             // The request names only partitions, so the offset is ignored.
             list.push(topic, partition.cast_signed(), -1, None)
                 .map_err(|error| self.fault(&error))?;
         }
-        self.fetch_offsets(group, Some(&list), timeout)
+        self.fetch_offsets(group, &Vec::from_iter(topics), Some(&list), timeout)
     }
 
     fn fetch_offsets(
         &self,
         group: &str,
+        topics: &[&str],
         partitions: Option<&PartitionList>,
         timeout: Duration,
     ) -> Result<Vec<GroupOffset>, Fault> {
-        self.ask_coordinator(group, AclOperation::Describe, timeout, |client, timeout| {
+        self.ask_coordinator(group, topics, AclOperation::Describe, timeout, |client, timeout| {
             let offsets = client.group_offsets(group, partitions, timeout, committed_offset)?;
             offsets.into_iter().filter_map(Result::transpose).collect()
         })
     }
 
-    /// Sends a request that needs the ACL `operation` to a group's coordinator.
+    /// Sends a request that needs the ACL `operation` to a group's coordinator. `topics` are
+    /// those that the request names.
     ///
     /// The client has a `group.id`: when the coordinator of a queried group moves, librdkafka 2.12
     /// looks up the client's own group and crashes if there is none. The client is replaced
@@ -169,6 +173,7 @@ impl KafkaAdmin {
     fn ask_coordinator<T>(
         &self,
         group: &str,
+        topics: &[&str],
         operation: AclOperation,
         timeout: Duration,
         request: impl Fn(&NativeClient, Duration) -> Result<T, KafkaError>,
@@ -203,7 +208,7 @@ impl KafkaAdmin {
             cached().take_if(|cached_client| Arc::ptr_eq(cached_client, &client));
             limit = 2 * limit;
             if error.code != Code::OperationTimedOut || attempt_deadline == deadline {
-                return Err(self.group_fault(group, operation, &error));
+                return Err(self.group_fault(group, topics, operation, &error));
             }
         }
     }
@@ -263,33 +268,40 @@ impl KafkaAdmin {
             return Ok(());
         }
         let list = partition_list(group, offsets)?;
-        let errors = self.ask_coordinator(group, operation, timeout, |client, timeout| {
-            request(client, &list, timeout)
-        })?;
+        let topics: BTreeSet<_> = offsets.iter().map(|offset| &*offset.topic).collect();
+        let topics = Vec::from_iter(topics);
+        let errors =
+            self.ask_coordinator(group, &topics, operation, timeout, |client, timeout| {
+                request(client, &list, timeout)
+            })?;
         match errors.into_iter().flatten().next() {
             None => Ok(()),
-            Some(error) if error.code == Code::TopicAuthorizationFailed => {
-                let topics: BTreeSet<_> = offsets.iter().map(|offset| &*offset.topic).collect();
-                Err(self.topic_denial(group, &Vec::from_iter(topics)))
-            }
-            Some(error) => Err(self.group_fault(group, operation, &error)),
+            Some(error) => Err(self.group_fault(group, &topics, operation, &error)),
         }
     }
 
     /// Returns the error for a group with offsets in `topics`, some of which the user may not read.
+    /// If the request has named no topic, the remedy's command has a placeholder.
     fn topic_denial(&self, group: &str, topics: &[&str]) -> Fault {
+        let topics: &[&str] = if topics.is_empty() { &["TOPIC"] } else { topics };
         let settings = &self.settings;
         let message = settings.describe_denial(&["Read"], "a topic of this group");
         Fault::new(settings.side().denied(), format!("consumer group {group}"), message)
             .remedy(settings.grant_on(&["Read"], AclTarget::Topic, topics))
     }
 
-    fn group_fault(&self, group: &str, operation: AclOperation, error: &KafkaError) -> Fault {
+    fn group_fault(
+        &self,
+        group: &str,
+        topics: &[&str],
+        operation: AclOperation,
+        error: &KafkaError,
+    ) -> Fault {
         let side = self.settings.side();
         let object = format!("consumer group {group}");
         match error.code {
             Code::GroupAuthorizationFailed => self.group_denial(group, operation),
-            Code::TopicAuthorizationFailed => self.topic_denial(group, &["TOPIC"]),
+            Code::TopicAuthorizationFailed => self.topic_denial(group, topics),
             // A non-member can commit offsets only for an empty group.
             Code::UnknownMemberId
             | Code::IllegalGeneration

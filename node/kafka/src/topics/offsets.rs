@@ -199,11 +199,11 @@ impl KafkaAdmin {
             .list_offsets(&requested, isolation, timeout)
             .map_err(|error| self.fault(&error))?;
         let side = self.settings.side();
-        let offsets = self.in_order(partitions, results, |error, _, object| {
+        let offsets = self.in_order(partitions, results, |error, topic, partition| {
             if is_unknown(error.code) {
-                metadata_not_propagated(side, object)
+                metadata_not_propagated(side, error_object(topic, partition))
             } else {
-                error.fault_at(side, object)
+                error.partition_fault(side, topic, partition)
             }
         });
         // If the request to a leader fails, librdkafka reports negative offsets and no error.
@@ -212,7 +212,7 @@ impl KafkaAdmin {
                 offset @ 0.. => Ok(offset),
                 // Only a lookup by time can find no record.
                 NO_RECORD if at >= 0 => Ok(NO_RECORD),
-                _ => Err(KafkaError::no_offset().fault_at(side, error_object(topic, partition))),
+                _ => Err(KafkaError::no_offset().partition_fault(side, topic, partition)),
             });
         Ok(answers.collect())
     }
@@ -237,8 +237,8 @@ impl KafkaAdmin {
             let topics: BTreeSet<&str> = below.iter().map(|(topic, ..)| *topic).collect();
             self.admin_error(DELETE, &error, &Vec::from_iter(topics), Some("records".to_owned()))
         })?;
-        Ok(self.in_order(below, results, |error, topic, object| {
-            self.admin_error(DELETE, error, &[topic], Some(object))
+        Ok(self.in_order(below, results, |error, topic, partition| {
+            self.admin_error(DELETE, error, &[topic], Some(error_object(topic, partition)))
         }))
     }
 
@@ -247,7 +247,7 @@ impl KafkaAdmin {
         &self,
         requested: &[(&str, u32, i64)],
         results: Vec<(String, i32, Result<i64, KafkaError>)>,
-        fault: impl Fn(&KafkaError, &str, String) -> Fault,
+        fault: impl Fn(&KafkaError, &str, u32) -> Fault,
     ) -> Vec<Result<i64, Fault>> {
         let results: BTreeMap<_, _> = results
             .iter()
@@ -256,7 +256,7 @@ impl KafkaAdmin {
         let ordered = requested.iter().map(|&(topic, partition, _)| {
             match results.get(&(topic, partition.into())) {
                 Some(Ok(offset)) => Ok(*offset),
-                Some(Err(error)) => Err(fault(error, topic, error_object(topic, partition))),
+                Some(Err(error)) => Err(fault(error, topic, partition)),
                 None => Err(self.missing_result(error_object(topic, partition))),
             }
         });
