@@ -294,7 +294,7 @@ async fn open_transactions(sql: &Sql, walsender: i32) -> Result<String, Fault> {
     }
     let rows = sql
         .all(
-            "SELECT coalesce(string_agg(line, ', '), '(none seen)') FROM (\
+            "SELECT coalesce('(' || string_agg(line, ', ') || ')', '(none seen)') FROM (\
                SELECT format('pid %s', pid) AS line FROM pg_stat_activity \
                WHERE backend_xid IS NOT NULL AND pid <> $1 \
                UNION ALL SELECT format('prepared %L', gid) FROM pg_prepared_xacts \

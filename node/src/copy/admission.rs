@@ -251,10 +251,10 @@ impl RecordAdmission {
         let changes = settings.into_iter().map(|(name, value)| (name.to_owned(), Some(value)));
         match self.alter(&topic.copied, violation, changes.collect()) {
             Ok(Some(limits)) => {
-                let reason = topic.limits.explain(violation, &topic.copied.target);
-                self.telemetry
-                    .log
-                    .notice(format!("changed {name} of a target topic, because a record {reason}"));
+                let target = &topic.copied.target;
+                let reason = topic.limits.explain(violation, target);
+                let line = format!("changed {name} of topic {target}, because a record {reason}");
+                self.telemetry.log.notice(line);
                 self.topics[index].limits = limits;
                 Ok(true)
             }

@@ -10,6 +10,7 @@ use tidewire_copy::{
     CopiedTopic, MissingAcls, config_changes, defer_compaction, inherited_configs, missing_acls,
     synced_configs,
 };
+use tidewire_delivery::precheck::listed;
 use tidewire_kafka::topics::{ConfigChanges, KafkaAdmin, TopicConfig};
 use tidewire_shared::documents::spec::{KafkaTask, SyncConfigs};
 use tidewire_shared::{Fault, FaultKind, counted};
@@ -296,11 +297,12 @@ impl MetadataSync for AclSync {
             tracing::info!(rules = rules.len(), "copied ACLs to the target topics");
         }
 
-        if let Some(first) = skipped.first() {
+        if !skipped.is_empty() {
             let message = format!(
-                "were not copied to {}, such as {first}, because adding the first ACL to a \
+                "were not copied to {} ({}), because adding the first ACL to a \
                  topic might lock the task out",
-                counted(skipped.len(), "target topic")
+                counted(skipped.len(), "target topic"),
+                listed(&skipped, ", ")
             );
             return Err(Fault::new(FaultKind::TargetState, object, message)
                 .remedy("grant the task's user Write on the target topics, by name or by prefix"));

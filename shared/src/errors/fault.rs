@@ -67,6 +67,12 @@ impl Fault {
         self.kind == FaultKind::NodeState && self.is_invalid_timestamp
     }
 
+    /// Returns the error for a text that has already named `subject`, without repeating that name.
+    #[must_use]
+    pub fn text_after(&self, subject: &str) -> String {
+        if self.object == subject { self.message.clone() } else { self.to_string() }
+    }
+
     /// Sets the remedy.
     #[must_use]
     pub fn remedy(mut self, remedy: impl Into<Remedy>) -> Self {
@@ -273,5 +279,12 @@ A task [retries](../concepts/task-lifecycle.md#retries) for the period shown, th
         let on_node = |kind| Fault::new(kind, "file pw", "is absent").on_node(&node).object;
         assert_eq!(on_node(FaultKind::NodeState), "file pw of node node-2");
         assert_eq!(on_node(FaultKind::SourceState), "file pw");
+    }
+
+    #[test]
+    fn text_after_a_subject_does_not_repeat_it() {
+        let fault = Fault::new(FaultKind::SourceBusy, "slot a", "is in use");
+        assert_eq!(fault.text_after("slot a"), "is in use");
+        assert_eq!(fault.text_after("publication p"), "slot a: is in use");
     }
 }

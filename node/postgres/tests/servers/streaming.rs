@@ -319,7 +319,7 @@ async fn slot_creation_survives_overlapping_transactions() {
     let (source, wait) = (source(&server, 1), Duration::from_millis(700));
     let mut reports = 0;
     let waits = |fault: &Fault| {
-        reports += usize::from(fault.message.contains("open transactions pid "));
+        reports += usize::from(fault.message.contains("open transactions (pid "));
         if reports > 1
             && let Some(stop) = stop.take()
         {

@@ -336,10 +336,11 @@ impl SourceMonitor {
             return Ok(None);
         }
 
+        let verb = if absent.len() == 1 { "is" } else { "are" };
         Ok(obstacle(
             format!(
-                "the server sends changes only after its standbys have received them, and {} is not \
-                 connected",
+                "the server sends changes only after its standbys have received them, and {} \
+                 {verb} not connected",
                 absent.join(", ")
             ),
             "reconnect the standby, or remove its slot from synchronized_standby_slots".into(),

@@ -268,7 +268,7 @@ impl SourceMonitor {
         {
             self.context.telemetry.log.notice(format!(
                 "{fault}; the table waits until this is fixed, and its changes in the meantime are \
-                 not replicated: {}",
+                 not replicated. To fix: {}",
                 fault.remedy
             ));
         }

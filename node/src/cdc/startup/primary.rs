@@ -59,7 +59,8 @@ impl Primary {
                     candidates.push(candidate);
                 }
                 Err(fault) => {
-                    log_lines.push(format!("skipping {}: {fault}", candidate.sql.host()));
+                    let host = candidate.sql.host();
+                    log_lines.push(format!("skipping {host}: {}", fault.text_after(host)));
                     last_error = Some(fault);
                 }
             }

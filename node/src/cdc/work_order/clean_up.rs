@@ -74,7 +74,8 @@ pub(crate) async fn clean_source(
         };
         if let Err(fault) = dropped {
             let drop_statement = object.drop_statement();
-            leftovers.push(format!("{object} in database {database}: {fault}; {drop_statement}"));
+            let cause = fault.text_after(&object.to_string());
+            leftovers.push(format!("{object} in database {database}: {cause}; {drop_statement}"));
             // Stop a release at the first error, so that a task that still has its slot also keeps
             // its publications, and can resume.
             if occasion == CleanUpOccasion::Release {

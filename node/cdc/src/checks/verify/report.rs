@@ -252,7 +252,10 @@ impl TableTally {
                 "has rows whose different keys the format writes as the same key".to_owned()
             }
             (None, _, keys) => {
-                format!("has rows whose different keys the format writes as the same {keys} keys")
+                format!(
+                    "has rows whose different keys the format writes as the same key, in {keys} \
+                     cases"
+                )
             }
         })
     }
