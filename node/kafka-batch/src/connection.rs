@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 pub(crate) use api::ApiRequest;
@@ -21,7 +21,9 @@ use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, RequestHeader};
 use kafka_protocol::protocol::{Encodable as _, StrBytes};
 pub(crate) use layout::varint;
 pub(crate) use socket::BrokerAddress;
-use tidewire_kafka::{Code, ConnectionProgress, KafkaError, KafkaSettings, ListenerMismatch};
+use tidewire_kafka::{
+    Code, ConnectionProgress, KafkaError, KafkaSettings, ListenerMismatch, ProtocolEvidence,
+};
 use tidewire_shared::documents::spec::Sasl;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::io::{
@@ -65,8 +67,7 @@ pub(crate) struct BrokerConnector {
     round_trip_micros: AtomicU64,
     /// How many connections the brokers have closed or reset.
     closed_connections: AtomicU64,
-    /// Whether a broker has answered a request that a SASL listener accepts only after a login.
-    was_served: AtomicBool,
+    protocol: ProtocolEvidence,
 }
 
 impl BrokerConnector {
@@ -103,7 +104,7 @@ impl BrokerConnector {
             settings: settings.clone(),
             fallback: fallback.clone(),
             closed_connections: AtomicU64::new(0),
-            was_served: AtomicBool::new(false),
+            protocol: ProtocolEvidence::new(settings.brokers(), settings.protocol()),
             round_trip_micros: AtomicU64::new(u64::MAX),
         }))
     }
@@ -116,12 +117,10 @@ impl BrokerConnector {
 
     /// Returns how far the client has got, or `otherwise` if no broker has responded.
     fn progress_or(&self, otherwise: ConnectionProgress) -> ConnectionProgress {
-        if self.was_served.load(Ordering::Relaxed) {
-            ConnectionProgress::Served
-        } else if self.round_trip_micros.load(Ordering::Relaxed) == u64::MAX {
+        if self.round_trip_micros.load(Ordering::Relaxed) == u64::MAX {
             otherwise
         } else {
-            ConnectionProgress::BeforeLogin
+            ConnectionProgress::Answered
         }
     }
 
@@ -270,9 +269,8 @@ impl BrokerPeer {
                 .note(self.fault(Code::SSL, format_args!("TLS failed: {error}"))),
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
                 let connector = &self.connector;
-                let progress = connector.progress_or(stage);
-                let cause = ListenerMismatch::of_closed(connector.settings.protocol(), progress)
-                    .map_or("closed the connection", ListenerMismatch::message);
+                let mismatch = connector.protocol.mismatch(connector.progress_or(stage));
+                let cause = mismatch.map_or("closed the connection", ListenerMismatch::message);
                 let fault = self.fault(Code::BrokerTransportFailure, cause);
                 let is_repeated =
                     connector.closed_connections.fetch_add(1, Ordering::Relaxed) >= TLS_ATTEMPTS;
@@ -476,7 +474,7 @@ impl ResponseReceiver {
 
         if !matches!(R::KEY, ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
         {
-            self.peer.connector.was_served.store(true, Ordering::Relaxed);
+            self.peer.connector.protocol.record_served();
         }
         self.peer.connector.settings.throttling.record(R::throttle_time(&response));
         Ok(response)

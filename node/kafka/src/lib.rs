@@ -41,7 +41,7 @@ pub use ffi::{
     HeaderList, ProducerHeaders, ProducerRecord, Timestamp, host_name, limit_allocator_arenas,
 };
 pub use limits::SourceLimits;
-pub use mismatch::{ConnectionProgress, ListenerMismatch};
+pub use mismatch::{ConnectionProgress, ListenerMismatch, ProtocolEvidence};
 pub use positions::{PositionRead, PositionsTopic};
 pub use producer::{
     EndReport, PlainProducer, QueueStatus, SendOutcome, TopicHandle, TransactionalClient,

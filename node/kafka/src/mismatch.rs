@@ -2,12 +2,70 @@
 //!
 //! A listener does not announce its protocol. It closes the connection at the first bytes that it
 //! does not expect. A proxy without a running broker can look the same, so the result is only the
-//! likely cause, and the error stays retryable.
+//! likely cause, and the error stays retryable. A protocol with which any client of this process
+//! has been served is never blamed, because a task retries an outage with new clients.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::SecurityProtocol;
 
 use crate::side::ClusterSide;
+
+/// The most endpoints that are remembered. Users can test any number of connections.
+const SERVED_MAX: usize = 1_024;
+
+/// Comma-separated bootstrap brokers, and the protocol with which a client connects to them.
+type BootstrapEndpoint = (String, SecurityProtocol);
+
+/// Locks the endpoints that have served a client of this process. The latest comes last.
+fn served_endpoints() -> MutexGuard<'static, VecDeque<BootstrapEndpoint>> {
+    static SERVED: Mutex<VecDeque<BootstrapEndpoint>> = Mutex::new(VecDeque::new());
+    SERVED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// What is known about whether a client's protocol is that of its brokers.
+#[derive(Debug)]
+pub struct ProtocolEvidence {
+    endpoint: BootstrapEndpoint,
+    /// Whether this client has been served. Its further responses then need no lock.
+    is_served: AtomicBool,
+}
+
+impl ProtocolEvidence {
+    /// Begins the evidence of a new client of these comma-separated bootstrap brokers.
+    #[must_use]
+    pub fn new(brokers: &str, protocol: SecurityProtocol) -> Self {
+        Self { endpoint: (brokers.to_owned(), protocol), is_served: AtomicBool::new(false) }
+    }
+
+    /// Records the response to a request that a SASL listener accepts only after a login, which
+    /// proves that the protocol is right.
+    pub fn record_served(&self) {
+        if self.is_served.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let mut served = served_endpoints();
+        served.retain(|endpoint| *endpoint != self.endpoint);
+        if served.len() == SERVED_MAX {
+            served.pop_front();
+        }
+        served.push_back(self.endpoint.clone());
+    }
+
+    /// Returns the likely reason why a broker has closed the client's connection, unless the
+    /// protocol has worked before.
+    #[must_use]
+    pub fn mismatch(&self, progress: ConnectionProgress) -> Option<ListenerMismatch> {
+        if self.is_served.load(Ordering::Relaxed) || served_endpoints().contains(&self.endpoint) {
+            return None;
+        }
+        let (_, protocol) = self.endpoint;
+        ListenerMismatch::of_closed(protocol, progress)
+    }
+}
 
 /// How far a client has got with any of its brokers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,10 +74,8 @@ pub enum ConnectionProgress {
     TlsHandshake,
     /// No broker has responded.
     Unanswered,
-    /// The brokers have answered only requests that need no login, such as ApiVersions.
-    BeforeLogin,
-    /// A broker has answered another request, which proves that the protocol is right.
-    Served,
+    /// A broker has answered at least ApiVersions, which needs no login.
+    Answered,
 }
 
 /// How a listener probably differs from the client's `security.protocol`.
@@ -38,15 +94,14 @@ pub enum ListenerMismatch {
 impl ListenerMismatch {
     /// Returns the likely reason why a broker has closed the connection of a client that uses
     /// `protocol`.
-    #[must_use]
-    pub fn of_closed(protocol: SecurityProtocol, progress: ConnectionProgress) -> Option<Self> {
-        use ConnectionProgress::{BeforeLogin, TlsHandshake, Unanswered};
+    fn of_closed(protocol: SecurityProtocol, progress: ConnectionProgress) -> Option<Self> {
+        use ConnectionProgress::{Answered, TlsHandshake, Unanswered};
         use SecurityProtocol::{Plaintext, SaslPlaintext, SaslSsl, Ssl};
         match (protocol, progress) {
             (Ssl | SaslSsl, TlsHandshake) => Some(Self::HasNoTls),
             (Plaintext | SaslPlaintext, Unanswered) => Some(Self::RequiresTls),
-            (Plaintext, BeforeLogin) => Some(Self::RequiresSasl),
-            (Ssl, BeforeLogin) => Some(Self::RequiresSaslOverTls),
+            (Plaintext, Answered) => Some(Self::RequiresSasl),
+            (Ssl, Answered) => Some(Self::RequiresSaslOverTls),
             _ => None,
         }
     }
@@ -109,13 +164,13 @@ mod tests {
 
     #[test]
     fn remedy_names_the_key_and_the_likely_protocol() {
-        use ConnectionProgress::{BeforeLogin, Served, TlsHandshake, Unanswered};
+        use ConnectionProgress::{Answered, TlsHandshake, Unanswered};
         use SecurityProtocol::{Plaintext, SaslPlaintext, SaslSsl, Ssl};
         for (protocol, progress, value) in [
-            (Plaintext, BeforeLogin, "sasl_plaintext"),
+            (Plaintext, Answered, "sasl_plaintext"),
             (Plaintext, Unanswered, "ssl"),
             (SaslPlaintext, Unanswered, "ssl"),
-            (Ssl, BeforeLogin, "sasl_ssl"),
+            (Ssl, Answered, "sasl_ssl"),
             (Ssl, TlsHandshake, "plaintext"),
             (SaslSsl, TlsHandshake, "plaintext"),
         ] {
@@ -127,10 +182,22 @@ mod tests {
             let expected = format!("set source.security.protocol to {value},");
             assert!(fault.remedy.text().contains(&expected), "{fault:?}");
         }
-        for (protocol, progress) in
-            [(Plaintext, Served), (Ssl, Served), (Ssl, Unanswered), (SaslSsl, BeforeLogin)]
-        {
+        for (protocol, progress) in [(Ssl, Unanswered), (SaslSsl, Answered)] {
             assert_eq!(ListenerMismatch::of_closed(protocol, progress), None);
         }
+    }
+
+    fn is_blamed(brokers: &str, protocol: SecurityProtocol) -> bool {
+        ProtocolEvidence::new(brokers, protocol).mismatch(ConnectionProgress::Unanswered).is_some()
+    }
+
+    #[test]
+    fn new_client_does_not_blame_a_protocol_that_has_worked() {
+        use SecurityProtocol::{Plaintext, SaslPlaintext};
+        assert!(is_blamed("restarting:9092", Plaintext));
+        ProtocolEvidence::new("restarting:9092", Plaintext).record_served();
+        assert!(!is_blamed("restarting:9092", Plaintext));
+        assert!(is_blamed("restarting:9092", SaslPlaintext));
+        assert!(is_blamed("restarting:9093", Plaintext));
     }
 }

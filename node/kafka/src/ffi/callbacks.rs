@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::{c_char, c_int, c_void};
 use std::ops::Range;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -14,12 +14,12 @@ use tidewire_shared::documents::spec::{Compression, SecurityProtocol};
 
 use super::connections::MetadataConnections;
 use super::pointer::text_of;
-use super::request_tracker::{self, RequestTracker};
+use super::request_tracker::{self, BEFORE_LOGIN, RequestTracker};
 use super::transaction::FailedDelivery;
 use super::{ClientLogin, lock, sys};
 use crate::Throttling;
 use crate::fault::{KafkaError, kind_of, with_tls_details};
-use crate::mismatch::{ConnectionProgress, ListenerMismatch};
+use crate::mismatch::{ConnectionProgress, ListenerMismatch, ProtocolEvidence};
 use crate::text::codecs::{FETCHED_LINE, parse_fetch_line};
 use crate::text::release::{ApiVersions, VERSIONS_LINE};
 use crate::text::{BrokerDisconnect, FAILURE_LINE, parse_disconnect, parse_missing_topic};
@@ -29,7 +29,7 @@ use crate::text::{BrokerDisconnect, FAILURE_LINE, parse_disconnect, parse_missin
 pub(super) struct CallbackState {
     /// The comma-separated bootstrap brokers, which identify the cluster.
     pub(super) bootstrap: String,
-    protocol: SecurityProtocol,
+    protocol: ProtocolEvidence,
     pub(super) login: ClientLogin,
     throttling: Throttling,
     pub(super) requests: RequestTracker,
@@ -45,8 +45,6 @@ pub(super) struct CallbackState {
     last_error: Mutex<Option<(Instant, KafkaError)>>,
     /// The latest end of a connection, if the broker has ended it.
     disconnect: Mutex<Option<BrokerDisconnect>>,
-    /// Whether a drill has broken a connection, which looks as if the broker had closed it.
-    pub(super) was_isolated: AtomicBool,
     /// A topic that the brokers reported as missing, and the error.
     pub(super) missing_topic: Mutex<Option<(String, KafkaError)>>,
     /// Codecs of fetched batches, by topic. Populated only with `debug=msg`.
@@ -66,7 +64,7 @@ impl CallbackState {
     ) -> Self {
         Self {
             bootstrap: bootstrap.to_owned(),
-            protocol,
+            protocol: ProtocolEvidence::new(bootstrap, protocol),
             login,
             throttling,
             requests: RequestTracker::default(),
@@ -77,7 +75,6 @@ impl CallbackState {
             failed: Mutex::new(None),
             last_error: Mutex::new(None),
             disconnect: Mutex::new(None),
-            was_isolated: AtomicBool::new(false),
             missing_topic: Mutex::new(None),
             codecs: Mutex::default(),
             api_versions: Mutex::default(),
@@ -138,20 +135,23 @@ impl CallbackState {
         *lock(&self.disconnect) = parse_disconnect(line);
     }
 
-    fn mismatch(&self, disconnect: &BrokerDisconnect) -> Option<ListenerMismatch> {
-        if self.was_isolated.load(Ordering::Relaxed) {
-            return None;
+    /// Records a response, or a request that has failed without one.
+    pub(super) fn record_response(&self, api_key: i16, succeeded: bool) {
+        self.requests.received(api_key, succeeded);
+        if succeeded && !BEFORE_LOGIN.contains(&api_key) {
+            self.protocol.record_served();
         }
-        let progress = if self.requests.last_response().is_some() {
-            ConnectionProgress::Served
-        } else if self.requests.round_trip().is_some() {
-            ConnectionProgress::BeforeLogin
+    }
+
+    fn mismatch(&self, disconnect: &BrokerDisconnect) -> Option<ListenerMismatch> {
+        let progress = if self.requests.round_trip().is_some() {
+            ConnectionProgress::Answered
         } else if disconnect.is_during_tls_handshake {
             ConnectionProgress::TlsHandshake
         } else {
             ConnectionProgress::Unanswered
         };
-        ListenerMismatch::of_closed(self.protocol, progress)
+        self.protocol.mismatch(progress)
     }
 }
 
@@ -324,8 +324,9 @@ mod tests {
 
     const API_VERSIONS: i16 = 18;
 
-    fn client(protocol: SecurityProtocol) -> CallbackState {
-        CallbackState::new("k1:9092", protocol, ClientLogin::Fixed, Throttling::default())
+    /// Each test needs its own `brokers`, because the process remembers which have served a client.
+    fn client(brokers: &str, protocol: SecurityProtocol) -> CallbackState {
+        CallbackState::new(brokers, protocol, ClientLogin::Fixed, Throttling::default())
     }
 
     /// Returns the error after librdkafka has logged `line`, and reported all brokers as down.
@@ -340,7 +341,7 @@ mod tests {
     fn all_brokers_down_is_replaced_with_its_cause() {
         let closed = "[thrd:[::1]:9092/bootstrap]: [::1]:9092/bootstrap: Disconnected: connection \
                       closed by peer: receive 0 after POLLIN (after 301ms in state UP)";
-        let state = client(SecurityProtocol::Plaintext);
+        let state = client("[::1]:9092", SecurityProtocol::Plaintext);
         assert_eq!(all_down_after(&state, ""), "brokers k1:9092: no broker is reachable");
         assert!(all_down_after(&state, closed).ends_with("probably requires TLS"));
         for (api_key, cause) in [
@@ -348,15 +349,14 @@ mod tests {
             (METADATA, "closed the connection"),
         ] {
             state.requests.sent(api_key, None);
-            state.requests.received(api_key, true);
+            state.record_response(api_key, true);
             let expected = format!("target broker [::1]:9092: {cause}");
             assert_eq!(all_down_after(&state, closed), expected);
             assert_eq!(all_down_after(&state, ""), expected, "a suppressed line changes nothing");
         }
 
-        let isolated = client(SecurityProtocol::Plaintext);
-        isolated.was_isolated.store(true, Ordering::Relaxed);
-        assert!(all_down_after(&isolated, closed).ends_with("closed the connection"));
+        let successor = client("[::1]:9092", SecurityProtocol::Plaintext);
+        assert!(all_down_after(&successor, closed).ends_with("closed the connection"));
     }
 
     #[test]
@@ -370,7 +370,7 @@ mod tests {
             (SecurityProtocol::Plaintext, Code::Unknown, alert, "probably requires TLS"),
             (SecurityProtocol::Ssl, Code::BrokerTransportFailure, handshake, "probably has no TLS"),
         ] {
-            let state = client(protocol);
+            let state = client("k1:9092", protocol);
             state.record_error(KafkaError { code, text: text.to_owned() });
             let reported = all_down_after(&state, "");
             assert!(reported.starts_with("target broker k1:9092: "), "{reported}");
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn authentication_error_persists_until_login_succeeds() {
-        let state = client(SecurityProtocol::SaslSsl);
+        let state = client("k2:9092", SecurityProtocol::SaslSsl);
         let record = |code| state.record_error(KafkaError { code, text: String::new() });
         let respond = |api_key| {
             state.requests.sent(api_key, None);

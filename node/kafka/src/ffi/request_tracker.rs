@@ -25,7 +25,7 @@ const END_TXN: i16 = 26;
 /// DescribeGroups and ListGroups.
 const GROUP_LISTING: [i16; 2] = [15, 16];
 /// SaslHandshake, ApiVersions and SaslAuthenticate, which brokers accept before authentication.
-const BEFORE_LOGIN: [i16; 3] = [17, 18, 36];
+pub(super) const BEFORE_LOGIN: [i16; 3] = [17, 18, 36];
 
 /// Request statistics of one client.
 #[derive(Debug, Default)]
@@ -201,7 +201,6 @@ unsafe extern "C" fn on_request_sent(
 
     // Isolation also breaks each new connection, right after its ApiVersions request.
     if socket >= 0 && NetworkIsolation::cuts(&state.bootstrap) {
-        state.was_isolated.store(true, Ordering::Relaxed);
         // SAFETY: only the calling thread closes the socket, and this handle is never dropped.
         let socket = ManuallyDrop::new(unsafe { TcpStream::from_raw_fd(socket) });
         drop(socket.shutdown(Shutdown::Both));
@@ -225,7 +224,7 @@ unsafe extern "C" fn on_response_received(
 ) -> Resp {
     let succeeded = error == sys::RawCode::NO_ERROR;
     // SAFETY: `opaque` is the address given at installation.
-    unsafe { callback_state(opaque) }.requests.received(api_key, succeeded);
+    unsafe { callback_state(opaque) }.record_response(api_key, succeeded);
     Resp::RD_KAFKA_RESP_ERR_NO_ERROR
 }
 

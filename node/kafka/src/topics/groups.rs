@@ -281,7 +281,7 @@ impl KafkaAdmin {
     }
 
     /// Returns the error for a group with offsets in `topics`, some of which the user may not read.
-    /// If the request has named no topic, the remedy's command has a placeholder.
+    /// If the request has named no topic, the remedy's command says `TOPIC`.
     fn topic_denial(&self, group: &str, topics: &[&str]) -> Fault {
         let topics: &[&str] = if topics.is_empty() { &["TOPIC"] } else { topics };
         let settings = &self.settings;
