@@ -6,7 +6,8 @@ use crate::{ConsumerGroup, OffsetCommit, PartitionKey};
 
 impl ConsumerGroup {
     /// Returns the number of source offsets that follow the group's commits. Returns `None` if it
-    /// has no commit, or one of the partitions is missing from `ends`.
+    /// has no commit, or one of the partitions is missing from `ends` or ends before its commit.
+    /// `ends` must have been read after the commits.
     #[must_use]
     pub fn source_lag(&self, ends: &BTreeMap<PartitionKey, i64>) -> Option<u64> {
         let read = self.partitions.iter().filter(|(_, offsets)| offsets.source.is_some());
@@ -30,8 +31,7 @@ fn total_lag<'a>(
 ) -> Option<u64> {
     let mut total: Option<u64> = None;
     for (commit, end) in partitions {
-        // A commit that was read after the end offset can lie beyond it.
-        let lag = u64::try_from(end?.saturating_sub(commit?.offset)).unwrap_or(0);
+        let lag = u64::try_from(end?.saturating_sub(commit?.offset)).ok()?;
         total = Some(total.unwrap_or(0).saturating_add(lag));
     }
     total
@@ -66,7 +66,8 @@ mod tests {
     #[test]
     fn lag_is_summed_in_the_offsets_of_each_cluster() {
         let group = group(&[[Some(4), Some(1)], [Some(12), Some(5)], [None, None]]);
-        assert_eq!(group.source_lag(&ends(&[10, 10])), Some(6));
+        assert_eq!(group.source_lag(&ends(&[10, 12])), Some(6));
+        assert_eq!(group.source_lag(&ends(&[10, 11])), None, "a commit lies beyond the end");
         assert_eq!(group.target_lag(&ends(&[8, 6])), Some(8));
     }
 

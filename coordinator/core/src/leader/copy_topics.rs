@@ -176,8 +176,10 @@ impl<'a> TopicListFacts<'a> {
             // A shard's rate covers all its partitions of the topic.
             rates.insert(shard.index, shard.rates.get(source).copied());
         }
-        // A shard that cannot read the source reports the copied offset as the end.
-        let is_lag_known = if lag == 0 { is_current && !is_blocked } else { is_whole };
+        // For a topic that it does not read, a shard reports the copied offset as the end until a
+        // poll of the source succeeds.
+        let is_unread = is_blocked || state == TopicCopyState::Paused;
+        let is_lag_known = if lag == 0 { is_current && !is_unread } else { is_whole };
         let rate: Option<u64> = if is_current { rates.into_values().sum() } else { None };
 
         CopyTopicSummary {

@@ -11,6 +11,7 @@ use tidewire_proto::node::v1::GroupActivity;
 use tidewire_shared::{Fault, WallTime};
 
 use super::groups::GroupInspection;
+use crate::copy::clients::ClusterClient;
 use crate::copy::groups::REQUEST_TIMEOUT;
 use crate::copy::groups::offsets::GroupOffsets;
 
@@ -23,10 +24,7 @@ impl GroupInspection<'_> {
         offsets: &GroupOffsets,
         partitions: &[Partition],
     ) -> Result<Vec<GroupActivity>, Fault> {
-        let source_ends: BTreeMap<_, _> = partitions
-            .iter()
-            .filter_map(|at| Some(((at.topic.clone(), at.partition), at.end_offset?)))
-            .collect();
+        let source_ends = self.source_ends(partitions)?;
         let target_ends = self.target_ends(groups)?;
 
         let mut activities = Vec::new();
@@ -64,26 +62,41 @@ impl GroupInspection<'_> {
         Ok(activities)
     }
 
-    /// Returns the high watermarks of the copies in which a group has an offset, by source
-    /// partition. Leaves out those that the target does not report.
+    /// Reads the high watermarks of the source again. Those in `partitions` are older than the
+    /// groups' commits, and would hide the lag of an active group.
+    fn source_ends(&self, partitions: &[Partition]) -> Result<BTreeMap<PartitionKey, i64>, Fault> {
+        let present = partitions.iter().filter(|at| at.end_offset.is_some());
+        let names = present.map(|at| ((at.topic.clone(), at.partition), at.topic.as_str()));
+        high_watermarks(&self.task.source, names.collect())
+    }
+
+    /// Returns the high watermarks of the copies in which a group has an offset.
     fn target_ends(&self, groups: &[ConsumerGroup]) -> Result<BTreeMap<PartitionKey, i64>, Fault> {
         let mut copies = BTreeMap::new();
         for (at, commits) in groups.iter().flat_map(|group| &group.partitions) {
-            let (_, number) = at;
             if commits.target.is_some()
+                && !copies.contains_key(at)
                 && let Some(mapped) = self.maps.get(at)
             {
-                copies.insert(at, (mapped.target_topic.as_str(), *number));
+                copies.insert(at.clone(), mapped.target_topic.as_str());
             }
         }
-        if copies.is_empty() {
-            return Ok(BTreeMap::new());
-        }
-
-        let names: Vec<_> = copies.values().copied().collect();
-        let latest = OffsetSpec::Latest(IsolationLevel::Uncommitted);
-        let ends = self.task.target.topics.offsets(&names, latest, REQUEST_TIMEOUT)?;
-        let known = copies.into_keys().zip(ends);
-        Ok(known.filter_map(|(at, end)| Some((at.clone(), end.ok()?))).collect())
+        high_watermarks(&self.task.target, copies)
     }
+}
+
+/// Returns high watermarks by source partition. `topics` has the name of each partition's topic in
+/// `cluster`. Leaves out the partitions that the cluster does not report.
+fn high_watermarks(
+    cluster: &ClusterClient,
+    topics: BTreeMap<PartitionKey, &str>,
+) -> Result<BTreeMap<PartitionKey, i64>, Fault> {
+    if topics.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let names: Vec<_> = topics.iter().map(|((_, number), topic)| (*topic, *number)).collect();
+    let latest = OffsetSpec::Latest(IsolationLevel::Uncommitted);
+    let ends = cluster.topics.offsets(&names, latest, REQUEST_TIMEOUT)?;
+    let known = topics.into_keys().zip(ends);
+    Ok(known.filter_map(|(at, end)| Some((at, end.ok()?))).collect())
 }

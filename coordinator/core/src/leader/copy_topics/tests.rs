@@ -71,6 +71,13 @@ fn topics_are_summed_over_shards_and_those_that_need_attention_come_first() {
 }
 
 #[test]
+fn paused_topic_is_not_known_to_have_no_lag() {
+    let holds = TopicHolds::from([("held".to_owned(), TopicHold::Paused)]);
+    let shards = [shard(0, &[("held", 0)])];
+    assert_eq!(lines(&facts(&shards, &holds)), [line("held", Paused, None, Some(10))]);
+}
+
+#[test]
 fn shard_that_is_not_copying_makes_its_topics_unknown() {
     let holds = TopicHolds::new();
     let retrying = ShardTopicFacts { obstacle: Some(fault()), ..shard(1, &[("b", 0), ("c", 5)]) };

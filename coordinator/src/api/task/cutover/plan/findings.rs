@@ -224,7 +224,7 @@ impl CutoverSituation<'_> {
     }
 }
 
-fn late_records_fault(topic: &str) -> Fault {
+pub(super) fn late_records_fault(topic: &str) -> Fault {
     topic_fault(topic, "has records that its cutover did not copy").remedy(
         Remedy::from("stop its producers")
             .then(resume_topic("to copy the records, resume the topic", topic))

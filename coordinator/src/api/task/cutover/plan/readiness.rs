@@ -8,8 +8,8 @@ use tidewire_proto::cutover::v1::{Group, GroupState};
 use tidewire_proto::node::v1::GroupActivity;
 use tidewire_shared::{Fault, FaultKind, TaskName};
 
-use super::CutoverSituation;
-use super::findings::parsed;
+use super::findings::{late_records_fault, parsed};
+use super::{CutoverSituation, lag};
 
 /// The most topics whose obstacles are listed for one group.
 const TOPIC_OBSTACLES_MAX: usize = 3;
@@ -110,8 +110,13 @@ impl CutoverSituation<'_> {
 
     fn obstacles_by_subject(&self) -> ObstaclesBySubject<'_> {
         let mut obstacles = ObstaclesBySubject::default();
-        for partition in self.remaining() {
-            if let Some(fault) = self.partition_obstacle(partition) {
+        for partition in &self.facts.partitions {
+            let obstacle = if self.is_cut_over(&partition.topic) {
+                (lag(partition) > 0).then(|| late_records_fault(&partition.topic))
+            } else {
+                self.partition_obstacle(partition)
+            };
+            if let Some(fault) = obstacle {
                 obstacles.of_topics.entry(&partition.topic).or_insert(fault);
             }
         }

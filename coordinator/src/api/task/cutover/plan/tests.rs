@@ -282,6 +282,7 @@ fn group_is_blocked_exactly_if_the_cutover_is() {
         (surveyed(None).with(on_target), Moved, true),
         (surveyed(None).with(outdated).with(on_target), Blocked, true),
         (surveyed(Some(Paused)).with(behind), Blocked, true),
+        (surveyed(Some(CutOver)).with(behind), Blocked, true),
         (with_finding("missed:app"), Blocked, true),
         (with_finding("differs:orders"), Blocked, true),
         (surveyed(Some(CutOver)).with(|case| case.is_running = false), Ready, false),
