@@ -88,6 +88,9 @@ pub(crate) async fn run(
         Some(Work::Tail(order)) => tail::read(order).await.map(Outcome::Tail),
         Some(Work::Compare(order)) => compare::run(order).await.map(Outcome::Compare),
         Some(Work::Verify(order)) => verify(node, cluster, order).await.map(Outcome::Verify),
+        Some(Work::Cutover(order)) if order.is_survey => {
+            survey_groups(cluster.clone(), order).await.map(Outcome::Cutover)
+        }
         Some(Work::Cutover(order)) => {
             let cluster = cluster.clone();
             blocking(move || copy::cutover::inspect(&cluster, order)).await.map(Outcome::Cutover)
@@ -137,6 +140,14 @@ fn task_of(work: &Work) -> Option<TaskName> {
     parse(spec.clone()).ok().map(|spec| spec.name().clone())
 }
 
+/// The leader limits the surveys of each task. This limit covers all tasks, and also the surveys
+/// that the leader no longer waits for. A cutover is not subject to it.
+async fn survey_groups(cluster: ClusterId, order: pb::Cutover) -> Result<pb::CutoverFacts, Fault> {
+    static READERS: ReaderLimit =
+        ReaderLimit { command: "task groups", permits: Semaphore::const_new(2), acl_remedy: None };
+    READERS.run(move || copy::cutover::inspect(&cluster, order)).await
+}
+
 async fn translate(
     cluster: ClusterId,
     order: pb::Translate,
@@ -144,7 +155,7 @@ async fn translate(
     static READERS: ReaderLimit = ReaderLimit {
         command: "task translate",
         permits: Semaphore::const_new(2),
-        acl_remedy: "grant the task's user Describe and Read on its target topics",
+        acl_remedy: Some("grant the task's user Describe and Read on its target topics"),
     };
     READERS.run(move || copy::translate::run(&cluster, order)).await
 }

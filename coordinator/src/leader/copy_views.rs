@@ -23,6 +23,12 @@ pub(super) struct CopyViewMemory {
 }
 
 impl CopyViewMemory {
+    /// Forgets the nodes and the tasks that the cluster no longer has.
+    pub(super) fn forget_removed(&mut self, state: &ClusterState) {
+        self.rates.retain(|node, _| state.node(node).is_some());
+        self.surveys.retain(|task, _| state.task(task).is_some());
+    }
+
     /// Measures the rates of the shards in a node's heartbeat, and forgets its other shards.
     pub(super) fn observe(
         &mut self,
@@ -84,11 +90,9 @@ impl SurveyBasis {
 }
 
 impl LeaderTerm {
-    /// Returns the readings of a task's groups, and forgets those of deleted tasks.
-    pub(crate) fn group_surveys(&mut self, state: &ClusterState, id: &TaskId) -> Arc<GroupSurveys> {
-        let surveys = &mut self.copy_views.surveys;
-        surveys.retain(|task, _| state.task(task).is_some());
-        Arc::clone(surveys.entry(id.clone()).or_default())
+    /// Returns the readings of a task's groups.
+    pub(crate) fn group_surveys(&mut self, id: &TaskId) -> Arc<GroupSurveys> {
+        Arc::clone(self.copy_views.surveys.entry(id.clone()).or_default())
     }
 
     /// Returns what the live owner of each shard of a copy reports about its topics.

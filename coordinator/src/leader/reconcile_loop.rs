@@ -89,6 +89,7 @@ impl LeaderHandle {
         term.close_unknown(&state, now.monotonic);
         term.observed.tick(&state, now.monotonic);
         term.reports.retain(|node, _| state.node(node).is_some());
+        term.copy_views.forget_removed(&state);
         term.withheld.retain(|shard, _| state.shard(shard).is_some());
 
         // Without a quorum, another leader may be active and this state may be stale.

@@ -40,7 +40,11 @@ type Ends = BTreeMap<PartitionKey, ObservedEnd>;
 pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFacts, Fault> {
     let Cutover { task, topics, watch, translate, cut_over, dry_run, is_survey } = order;
     let started = Instant::now();
-    let task = InspectedTask::new(cluster, task)?;
+    let mut task = InspectedTask::new(cluster, task)?;
+    if is_survey {
+        // A viewer can cause a survey, so it must not change either cluster.
+        task = task.with_existing_store()?;
+    }
     let selection = TopicSelection::new(topics);
     // Read the source's end offsets twice, to find active producers. An unreachable source does not
     // fail the step: its error becomes one of the facts.

@@ -51,6 +51,12 @@ impl InspectedTask {
         })
     }
 
+    /// Opens the store now, so that no later call creates the positions topic.
+    pub(super) fn with_existing_store(self) -> Result<Self, Fault> {
+        let store = MapStore::existing(&self.spec, &self.cluster, &self.first.task)?;
+        Ok(Self { store: OnceLock::from(store), ..self })
+    }
+
     /// Reads the committed positions of all shards. Does not contact the source.
     pub(super) fn copied(&self) -> Result<TopicPositions, Fault> {
         let mut copied = TopicPositions::new();

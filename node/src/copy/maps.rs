@@ -132,16 +132,42 @@ impl MapStore {
         cluster: &ClusterId,
         task: &TaskId,
     ) -> Result<Self, Fault> {
-        let ensure = || {
-            let settings = KafkaSettings::new(&spec.target, spec.limits.record_bytes)?;
-            PositionsTopic::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)
+        Self::with_topic(spec, cluster, task, |settings| {
+            PositionsTopic::ensure(settings, positions::PARTITIONS, REQUEST_TIMEOUT).map(Some)
+        })
+    }
+
+    /// Like [`Self::open`], but creates nothing. The store is empty if the topic is missing.
+    pub(super) fn existing(
+        spec: &KafkaTask,
+        cluster: &ClusterId,
+        task: &TaskId,
+    ) -> Result<Self, Fault> {
+        Self::with_topic(spec, cluster, task, |settings| {
+            PositionsTopic::existing(settings, REQUEST_TIMEOUT)
+        })
+    }
+
+    /// Calls `get_topic` for the positions topic if the task needs it.
+    fn with_topic(
+        spec: &KafkaTask,
+        cluster: &ClusterId,
+        task: &TaskId,
+        get_topic: impl Fn(&KafkaSettings) -> Result<Option<PositionsTopic>, Fault>,
+    ) -> Result<Self, Fault> {
+        let topic = || -> Result<Option<PositionsTopic>, Fault> {
+            get_topic(&KafkaSettings::new(&spec.target, spec.limits.record_bytes)?)
         };
         let positions = match spec.delivery {
-            Delivery::ExactlyOnce => Some(ensure()?),
+            Delivery::ExactlyOnce => topic()?,
             Delivery::AtLeastOnce if spec.sync_groups.is_off() => None,
-            Delivery::AtLeastOnce => unless_refused(ensure().and_then(|positions| {
-                positions.check_access(REQUEST_TIMEOUT).map(|()| positions)
-            }))?,
+            Delivery::AtLeastOnce => {
+                let usable = topic().and_then(|found| match found {
+                    Some(found) => found.check_access(REQUEST_TIMEOUT).map(|()| Some(found)),
+                    None => Ok(None),
+                });
+                unless_refused(usable)?.flatten()
+            }
         };
         Ok(Self { positions, task: format!("{cluster}/{task}") })
     }

@@ -43,7 +43,9 @@ const REHEARSAL: usize = 1;
 static READERS: ReaderLimit = ReaderLimit {
     command: "task compare",
     permits: Semaphore::const_new(2),
-    acl_remedy: "grant the task's user Describe and Read on its topics and on those of production",
+    acl_remedy: Some(
+        "grant the task's user Describe and Read on its topics and on those of production",
+    ),
 };
 
 pub(super) async fn run(order: Compare) -> Result<pb::CompareTaskResponse, Fault> {

@@ -14,8 +14,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct ReaderLimit {
     pub(super) command: &'static str,
     pub(super) permits: Semaphore,
-    /// What to do if the target denies a read.
-    pub(super) acl_remedy: &'static str,
+    /// What to do if the target denies a read. `None` keeps the error's own remedy.
+    pub(super) acl_remedy: Option<&'static str>,
 }
 
 impl ReaderLimit {
@@ -34,8 +34,8 @@ impl ReaderLimit {
             let _permit = permit;
             read()
         });
-        result.await.map_err(|fault| match fault.kind {
-            FaultKind::TargetDenied => fault.remedy(*acl_remedy),
+        result.await.map_err(|fault| match acl_remedy {
+            Some(remedy) if fault.kind == FaultKind::TargetDenied => fault.remedy(*remedy),
             _ => fault,
         })
     }

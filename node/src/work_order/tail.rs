@@ -31,8 +31,11 @@ const PARTITIONS_MAX: usize = 1_000;
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 const ACL_REMEDY: &str = "grant the task's user Describe and Read on its target topics";
 
-static READERS: ReaderLimit =
-    ReaderLimit { command: "task tail", permits: Semaphore::const_new(4), acl_remedy: ACL_REMEDY };
+static READERS: ReaderLimit = ReaderLimit {
+    command: "task tail",
+    permits: Semaphore::const_new(4),
+    acl_remedy: Some(ACL_REMEDY),
+};
 
 pub(super) async fn read(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     READERS.run(move || read_page(order)).await

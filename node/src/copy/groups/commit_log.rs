@@ -25,7 +25,7 @@ pub(in crate::copy) struct CommitLog {
     /// The partitions, sorted. The histories refer to them by index.
     partitions: Vec<PartitionKey>,
     histories: BTreeMap<String, PartitionHistories>,
-    /// When a translation was last recorded for each group, if that is known.
+    /// When a translation was last recorded for each group. Empty unless the histories are stored.
     translated_at: BTreeMap<String, WallTime>,
 }
 
@@ -134,7 +134,7 @@ impl CommitLog {
     pub(in crate::copy) fn record(&mut self, changes: &[Change<'_>]) -> Result<(), Fault> {
         let now = wall_now();
         for (group, at, history) in changes {
-            if history.completes_translation(&self.get(group, at)) {
+            if self.is_durable() && history.completes_translation(&self.get(group, at)) {
                 self.translated_at.insert((*group).to_owned(), now);
             }
         }

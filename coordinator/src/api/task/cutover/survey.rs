@@ -13,7 +13,7 @@ use tidewire_proto::cutover::v1::CutOverTaskRequest;
 use tidewire_proto::node::v1::Cutover;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskId};
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::INSPECTION_TIMEOUT;
@@ -41,13 +41,16 @@ pub(crate) async fn list(
         return Ok(without_groups(fault.remedy("start the task first")));
     }
     let id = task.id().clone();
-    let surveys = leader.lock().as_mut().map(|term| term.group_surveys(&state, &id));
+    let surveys = leader.lock().as_mut().map(|term| term.group_surveys(&id));
     let surveys = surveys.ok_or_else(|| work_failed(&object, WorkError::NotLeader))?;
 
     if request.wait {
         let turn = Arc::clone(&surveys.turn).lock_owned().await;
-        if let Some(survey) = surveys.latest().filter(|survey| survey.period.began > requested_at) {
-            return Ok(survey.response.clone());
+        if let Some(survey) = surveys.latest() {
+            if survey.period.began > requested_at {
+                return Ok(survey.response.clone());
+            }
+            sleep(survey.period.remaining_pause(clock::monotonic_now())).await;
         }
         // The reading has its own task, so that it keeps the turn if the caller gives up.
         let survey = tokio::spawn(read(leader.clone(), id, surveys, turn)).await;
