@@ -108,16 +108,16 @@ fn split_at_name<'t>(text: &'t str, name: &str) -> Vec<&'t str> {
     let mut parts = Vec::new();
     let mut start = 0;
     for (at, _) in text.match_indices(name) {
-        let before = &text[..at];
-        let after = &text[at + name.len()..];
+        let (before, _) = text.split_at(at);
+        let (_, after) = text.split_at(at + name.len());
         let is_word = before.chars().next_back().is_none_or(|previous| previous == ' ')
             && (after.starts_with(". ") || after.chars().next().is_none_or(ends_word));
         if is_word && before.matches('`').count().is_multiple_of(2) {
-            parts.push(&text[start..at]);
+            parts.extend(text.get(start..at));
             start = at + name.len();
         }
     }
-    parts.push(&text[start..]);
+    parts.extend(text.get(start..));
     parts
 }
 
