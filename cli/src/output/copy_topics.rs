@@ -105,7 +105,7 @@ impl<'a> CopyTopicView<'a> {
 
     /// Renders the partitions and the reason for the verdict, if the command has named the topic.
     fn render_detail(&self) -> Option<String> {
-        let mut text = TextTable::of(self.partitions.as_ref()?)
+        let mut text = TextTable::of(self.partitions.as_deref()?)
             .column("PARTITION", |at| at.partition)
             .column("END OFFSET", |at| at.end_offset)
             .column("COPIED TO", |at| at.copied_offset)
@@ -143,6 +143,9 @@ impl<'a> CopyTopicsView<'a> {
 
         let summary = self.topics.first().and_then(CopyTopicView::render_detail);
         let summary = summary.unwrap_or_else(|| {
+            if self.topics.is_empty() && self.incomplete.is_some() {
+                return "the topics are unknown".to_owned();
+            }
             let urgent = self.topics.iter().filter(|topic| topic.needs_attention).count();
             format!("{}, {urgent} needing attention", counted(self.topics.len(), "topic"))
         });

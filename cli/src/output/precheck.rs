@@ -109,7 +109,13 @@ impl ItemView {
         let author =
             self.waiver.as_ref().map(|waiver| waiver.by.as_str()).filter(|by| !by.is_empty());
         let by = author.map(|by| format!(" by {by}")).unwrap_or_default();
-        format!("{} ({}{by})\n{}", self.name, self.label(), why_and_do(&self.message, &self.steps))
+        // The message of a precheck that could not run has its subject in `found`.
+        let why = if self.name == CheckItem::NOT_RUN && self.found != self.name {
+            format!("{}: {}", self.found, self.message)
+        } else {
+            self.message.clone()
+        };
+        format!("{} ({}{by})\n{}", self.name, self.label(), why_and_do(&why, &self.steps))
     }
 }
 

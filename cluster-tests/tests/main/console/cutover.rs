@@ -29,7 +29,8 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     // The address of earlier releases still works.
     open("partitions?search=orders")?;
     browser.wait_for("#partitions", "orders")?;
-    assert_eq!(browser.run("return document.querySelector('progress.lag').max", &[])?, 1_000);
+    let full_lag = "return document.querySelector('progress.lag').max";
+    browser.until("a bar that a few offsets do not fill", || Ok(browser.run(full_lag, &[])? == 1_000))?;
 
     task.target.write("orders", "foreign", 0..1);
     open("verify")?;

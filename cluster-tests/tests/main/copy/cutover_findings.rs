@@ -105,7 +105,7 @@ fn inherited_retention_is_copied_or_blocks_and_so_do_unreadable_acls() -> Result
     task.catch_up();
     let lag = || json!(target.config_overrides("created").unwrap())[LAG].take();
     assert_eq!(lag(), WEEK);
-    task.wait_for_problem(&format!("existing has {LAG} 0"));
+    assert_eq!(task.wait_for_problem(&format!("has {LAG} 0"))["topic"], "existing");
     for (own, effective) in [(Some("5"), "5"), (None, WEEK)] {
         source.alter_topic_config("created", &[(LAG, own)])?;
         until("the copy has the source's effective lag", || lag() == effective);
@@ -146,7 +146,7 @@ fn missing_acls_block_and_other_settings_are_listed() {
     task.start("shards: 1\nsyncAcls: true\nsyncGroups.match: [app]");
     target.create_topic("later", 6, &[]).unwrap();
     source.create_topic("later", 2, &[]).unwrap();
-    task.wait_for_problem("has 6 partitions but the source has 2");
+    assert_eq!(task.wait_for_problem("has 6 partitions but the source has 2")["topic"], "later");
 
     let (findings, report) = blocking_findings(&task, "");
     assert_eq!(findings, json!({"acls:User:reader": null, "acls:User:writer": null}));
@@ -162,7 +162,7 @@ fn missing_acls_block_and_other_settings_are_listed() {
     target.allow("User:writer", "ALL", "orders").unwrap();
     target.allow_transactions("User:writer", "WRITE", "shop").unwrap();
     let warnings =
-        ["message.timestamp.type=LogAppendTime,retention.ms=86400000", "later has 6 partitions"];
+        ["message.timestamp.type=LogAppendTime,retention.ms=86400000", "copy of topic later: has 6 partitions"];
     assert_mentions(&task.query("cutover")["warnings"].to_string(), &warnings);
 }
 

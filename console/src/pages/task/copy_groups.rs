@@ -36,6 +36,7 @@ struct CopyGroupsTab<'a> {
 /// groups are unknown.
 struct CopyGroupTotals {
     count: Option<u64>,
+    /// Also `None` if no listed group needs attention, but groups may be missing.
     needing_attention: Option<u64>,
     on_target: Option<u64>,
     ready: Option<u64>,
@@ -47,9 +48,10 @@ impl CopyGroupTotals {
         let count = |has: fn(&CopyGroup) -> bool| {
             is_known.then(|| response.groups.iter().filter(|group| has(group)).count() as u64)
         };
+        let urgent = count(|group| group.needs_attention);
         Self {
             count: count(|_| true),
-            needing_attention: count(|group| group.needs_attention),
+            needing_attention: urgent.filter(|urgent| *urgent > 0 || response.incomplete.is_none()),
             on_target: count(|group| group.is_active_on_target == Some(true)),
             ready: count(|group| group.readiness() == GroupReadiness::Ready),
         }

@@ -31,10 +31,11 @@ struct CopyTopicsTab<'a> {
 
 /// The figures above the list. They cover all topics, whatever the search.
 struct CopyTopicTotals {
-    count: usize,
+    /// `None` if the list is empty and incomplete, like `cut_over`.
+    count: Option<u64>,
     /// `None` if no topic is known to need attention, but the list is incomplete.
     needing_attention: Option<u64>,
-    cut_over: usize,
+    cut_over: Option<u64>,
     lag: Option<u64>,
 }
 
@@ -42,10 +43,11 @@ impl CopyTopicTotals {
     fn of(topics: &[CopyTopic], is_complete: bool) -> Self {
         let urgent = topics.iter().filter(|topic| topic.needs_attention).count() as u64;
         let cut_over = topics.iter().filter(|topic| topic.state() == CopyTopicState::CutOver);
+        let is_known = is_complete || !topics.is_empty();
         Self {
-            count: topics.len(),
+            count: is_known.then_some(topics.len() as u64),
             needing_attention: (is_complete || urgent > 0).then_some(urgent),
-            cut_over: cut_over.count(),
+            cut_over: is_known.then(|| cut_over.count() as u64),
             lag: if is_complete { topics.iter().map(|topic| topic.lag).sum() } else { None },
         }
     }
@@ -86,11 +88,15 @@ impl CopyTopicRow {
 
 pub(crate) async fn topics(cx: Arc<RequestContext>) -> PageResult {
     let page = &TaskHeader::fetch(&cx).await?;
+    let partitions = format!("{}/partitions", page.url);
+    if !page.lists_topics() {
+        return redirect(&partitions);
+    }
     let request = ListCopyTopicsRequest { name: cx.name(), topic: String::new() };
     let response = match cx.reader().call(&page.object(), request, Admin::list_copy_topics).await {
         // A leader before 0.7.0 reports only partitions.
         Err(failure) if failure.has_code(AdminErrorCode::Unimplemented) => {
-            return redirect(&format!("{}/partitions", page.url));
+            return redirect(&partitions);
         }
         response => response?,
     };

@@ -44,7 +44,7 @@ pub(super) fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageResult {
             .map(|report| PrecheckForm::new(report, WaiverOptions::Reversible(draft.waive.clone())))
     });
     // An invalid document is shown with its defaults, so the original needs them too.
-    let is_valid = wizard.problems.is_empty();
+    let is_valid = draft.document.parse().is_ok();
     let original = if is_valid { draft.shown(&draft.original) } else { draft.original.clone() };
     let changes = changed_lines(&original.yaml(), &wizard.yaml);
     wizard.render(&View { wizard, report, changes })

@@ -13,6 +13,8 @@ use crate::document::EditableDocument;
 
 /// The entry that stands for a copy rule with `all: true`.
 pub(super) const ALL_TOPICS: &str = "*";
+/// The keys of a rule that only narrow its patterns.
+const EXCLUSIONS: [&str; 2] = ["exclude", "excludeServiceTopics"];
 
 /// The keys in which one kind of task keeps its selection.
 #[derive(Clone, Copy)]
@@ -54,7 +56,9 @@ impl SelectionKeys {
         let keys = document.get(&path).and_then(Value::as_object).into_iter().flatten();
         keys.filter(|(key, _)| ![self.entries, self.topic, "all"].contains(&key.as_str()))
             .filter(|(key, value)| {
-                document.default(&format!("{path}.{key}")).as_ref() != Some(*value)
+                // A complete document has `false` for a switch that has no default.
+                let default = document.default(&format!("{path}.{key}"));
+                default.unwrap_or(Value::Bool(false)) != **value
             })
             .map(|(key, _)| key.clone())
             .collect()
@@ -66,7 +70,7 @@ impl SelectionKeys {
         let rules = document.list(self.rules).iter().enumerate().filter_map(|(index, rule)| {
             let mut rule = self.filter_rule(rule, is_pattern)?;
             rule.as_object_mut()?.retain(|key, _| {
-                [self.entries, "all", "exclude", "excludeServiceTopics"].contains(&key.as_str())
+                key == self.entries || key == "all" || EXCLUSIONS.contains(&key.as_str())
             });
             Some((index, rule))
         });
@@ -120,20 +124,22 @@ impl SelectionKeys {
     /// or a topic that were meant only for its present entries.
     fn append(self, document: &mut EditableDocument, entries: Vec<String>) {
         let count = document.list(self.rules).len();
-        let rule =
-            count.checked_sub(1).filter(|last| self.is_general(document, *last)).unwrap_or(count);
+        let last = count.checked_sub(1).filter(|last| self.suits(document, *last, &entries));
+        let rule = last.unwrap_or(count);
         if !entries.is_empty() {
             document.extend(&format!("{}.{}", self.path(rule), self.entries), entries);
         }
     }
 
-    /// Whether a rule suits any further entry, because it has no fixed topic and no settings.
-    fn is_general(self, document: &EditableDocument, rule: usize) -> bool {
+    /// Whether a rule suits further entries, because it has no fixed topic and no setting that
+    /// concerns them. The rules of a task that was created as `tidewire/v1` turn `escapeNames` off.
+    fn suits(self, document: &EditableDocument, rule: usize, entries: &[String]) -> bool {
+        let are_ascii = entries.iter().all(|entry| entry.is_ascii());
         let path = self.path(rule);
         let topic = document.text(&format!("{path}.{}", self.topic));
         (topic.is_empty() || topic.contains("{table}") || topic.contains("{topic}"))
             && document.get(&format!("{path}.all")).is_none()
-            && self.settings(document, rule).is_empty()
+            && self.settings(document, rule).iter().all(|key| are_ascii && key == "escapeNames")
     }
 
     /// Selects a name that a rule excludes, with the settings of that rule.
@@ -154,7 +160,7 @@ impl SelectionKeys {
         let rules = document.list(self.rules);
         let index = rules.len();
         let mut copy = rules[rule].as_object().cloned().unwrap_or_default();
-        copy.retain(|key, _| key != "all" && key != "exclude");
+        copy.retain(|key, _| key != "all" && !EXCLUSIONS.contains(&key.as_str()));
         copy.insert(self.entries.to_owned(), json!([name]));
         document.set(&self.path(index), copy);
         index
@@ -210,7 +216,7 @@ impl SelectionKeys {
     }
 
     /// Returns a rule with only the entries that `is_kept` accepts, or `None` if there are none. A
-    /// rule that loses entries and keeps no pattern also loses its `exclude` list.
+    /// rule that loses entries and keeps no pattern also loses its exclusions.
     fn filter_rule(self, rule: &Value, is_kept: impl Fn(&str) -> bool) -> Option<Value> {
         let mut entries = self.entries_of(rule);
         let count = entries.len();
@@ -222,7 +228,7 @@ impl SelectionKeys {
         if entries.len() < count {
             rule.insert(self.entries.to_owned(), json!(entries));
             if !entries.iter().any(|entry| is_pattern(entry)) {
-                rule.remove("exclude");
+                rule.retain(|key, _| !EXCLUSIONS.contains(&key.as_str()));
             }
         }
         Some(rule.into())
@@ -253,6 +259,25 @@ mod tests {
         selection.add(&mut document, vec!["s.a".into(), "s.c".into()]);
         selection.add(&mut document, vec!["s.d".into(), "s.d".into()]);
         assert_eq!(selection.entries(&document), [vec!["s.a"], vec!["s.b"], vec!["s.c", "s.d"]]);
+    }
+
+    #[test]
+    fn entry_that_modify_adds_joins_the_rule_with_the_topic_template() {
+        let copy = "kind: kafka_to_kafka, source: {brokers: ['k0:9092']}, \
+                    topics: [{match: [s.a], rename: 'dr.{topic}'}]";
+        let cdc = "kind: postgres_to_kafka, source: {url: 'postgres://tidewire@db1/shop'}, \
+                   objects: [{tables: [s.a], topic: 'cdc.{table}'}]";
+        for (version, keys) in [("v1", copy), ("v2", copy), ("v1", cdc), ("v2", cdc)] {
+            let text = format!(
+                "{{apiVersion: tidewire/{version}, name: shop, target: {{brokers: ['k1:9092']}}, \
+                 {keys}}}"
+            );
+            let spec = tidewire_document::Document::parse(&text).unwrap().spec;
+            let mut document = crate::document::complete_document(&spec);
+            let selection = SelectionKeys::of(&document);
+            selection.add(&mut document, vec!["s.b".into()]);
+            assert_eq!(selection.entries(&document), [["s.a", "s.b"]], "{text}");
+        }
     }
 
     #[test]
