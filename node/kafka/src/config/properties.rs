@@ -235,10 +235,15 @@ impl KafkaSettings {
     }
 
     /// Returns the properties of an admin client with a `group.id`. It never joins the group.
+    ///
+    /// librdkafka never frees a coordinator lookup that has used up its retries. The backoff is
+    /// therefore longer than any request of this client, which its caller repeats.
     pub(crate) fn group_admin(&self) -> ClientProperties {
         let mut properties = self.admin();
         properties.set("group.id", "tidewire-admin");
         properties.set("enable.auto.commit", "false");
+        properties.set_duration("retry.backoff.ms", LONGEST_TIMEOUT);
+        properties.set_duration("retry.backoff.max.ms", LONGEST_TIMEOUT);
         properties
     }
 

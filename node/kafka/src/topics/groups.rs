@@ -167,9 +167,9 @@ impl KafkaAdmin {
     /// after `request` has failed, because it would keep retrying a request that has timed out or
     /// was denied.
     ///
-    /// librdkafka stops looking for a coordinator after a few refusals, and then never completes
-    /// the request. That happens while a cluster creates `__consumer_offsets`, so the request is
-    /// repeated.
+    /// The client does not retry a coordinator lookup that the broker has refused, as it does while
+    /// it creates `__consumer_offsets`. The request then times out, and is repeated with a new
+    /// client.
     fn ask_coordinator<T>(
         &self,
         group: &str,
