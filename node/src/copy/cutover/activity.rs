@@ -26,14 +26,20 @@ impl GroupInspection<'_> {
     ) -> Result<Vec<GroupActivity>, Fault> {
         let source_ends = self.source_ends(partitions)?;
         let target_ends = self.target_ends(groups)?;
+        let selected: BTreeSet<_> = partitions.iter().map(|at| &at.topic).collect();
 
         let mut activities = Vec::new();
         for group in groups {
+            // A partition has no position if it is new, or has been blocked from the start. The
+            // group's offsets in it are then neither kept nor translated.
+            let without_position: Vec<_> =
+                group.other_topics.keys().filter(|topic| selected.contains(topic)).collect();
             let topics: BTreeSet<_> = group
                 .partitions
                 .iter()
                 .filter(|(_, commits)| commits.source.is_some() || commits.target.is_some())
                 .map(|((topic, _), _)| topic)
+                .chain(without_position.iter().copied())
                 .collect();
             let is_of_unknown_type = group.on_source == GroupMembership::Unknown;
             let has_unknown_topics =
@@ -45,16 +51,17 @@ impl GroupInspection<'_> {
             let is_on_source = group.on_source == GroupMembership::Active;
             let is_on_target = group.on_target == GroupMembership::Active;
             let on_source = group.partitions.values().filter(|commits| commits.source.is_some());
+            let has_all_offsets = without_position.is_empty();
             activities.push(GroupActivity {
                 name: group.name.clone(),
                 is_share: group.is_share,
                 topics: topics.into_iter().cloned().collect(),
-                source_offset_count: on_source.count() as u64,
+                source_offset_count: (on_source.count() + without_position.len()) as u64,
                 is_active_on_source: (self.has_source && !is_of_unknown_type)
                     .then_some(is_on_source),
                 is_active_on_target: (is_on_target || !is_of_unknown_type).then_some(is_on_target),
-                source_lag: group.source_lag(&source_ends),
-                target_lag: group.target_lag(&target_ends),
+                source_lag: if has_all_offsets { group.source_lag(&source_ends) } else { None },
+                target_lag: if has_all_offsets { group.target_lag(&target_ends) } else { None },
                 translated_at_ms: offsets.translated_at(&group.name).map(WallTime::as_millis),
                 fault: group.fault.clone().map(Into::into),
             });

@@ -152,7 +152,10 @@ impl CutoverSituation<'_> {
         let offsets = checked.iter().flat_map(|group| &group.offsets);
         let checked_count = offsets.filter(|offset| offset.source_offset.is_some()).count() as u64;
         if activity.fault.is_some() || checked_count < activity.source_offset_count {
-            return (Unknown, parsed(activity.fault.as_ref().or(self.facts.group_fault.as_ref())));
+            let fault = parsed(activity.fault.as_ref().or(self.facts.group_fault.as_ref()));
+            let message = "has offsets in partitions that the task has not begun to copy";
+            let remedy = "wait until the task copies them";
+            return (Unknown, fault.or_else(|| Some(reason(activity, message, remedy))));
         }
 
         let (readiness, message, remedy) = match checked.map(Group::state) {

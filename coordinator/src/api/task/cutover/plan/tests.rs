@@ -299,6 +299,7 @@ fn group_is_not_ready_without_evidence() {
     let cases = [
         surveyed(None).with(dead_source),
         surveyed(None).with(untranslated),
+        surveyed(None).with(|case| case.facts.activity[0].source_offset_count = 2),
         surveyed(None).with(|case| case.is_running = false),
         surveyed(None).with(|case| case.facts.activity[0].is_active_on_source = None),
         surveyed(Some(CutOver)).with(|case| set_state(case, GroupState::NotSynchronized)),
