@@ -30,7 +30,9 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     open("partitions?search=orders")?;
     browser.wait_for("#partitions", "orders")?;
     let full_lag = "return document.querySelector('progress.lag').max";
-    browser.until("a bar that a few offsets do not fill", || Ok(browser.run(full_lag, &[])? == 1_000))?;
+    browser.until("a bar that a few offsets do not fill", || {
+        Ok(browser.run(full_lag, &[])? == 1_000)
+    })?;
 
     task.target.write("orders", "foreign", 0..1);
     open("verify")?;

@@ -161,8 +161,10 @@ fn missing_acls_block_and_other_settings_are_listed() {
     target.allow_group("User:reader", "READ", "app").unwrap();
     target.allow("User:writer", "ALL", "orders").unwrap();
     target.allow_transactions("User:writer", "WRITE", "shop").unwrap();
-    let warnings =
-        ["message.timestamp.type=LogAppendTime,retention.ms=86400000", "copy of topic later: has 6 partitions"];
+    let warnings = [
+        "message.timestamp.type=LogAppendTime,retention.ms=86400000",
+        "copy of topic later: has 6 partitions",
+    ];
     assert_mentions(&task.query("cutover")["warnings"].to_string(), &warnings);
 }
 
