@@ -55,11 +55,12 @@ impl From<&str> for ClassicGroupState {
 }
 
 impl NativeClient {
-    /// Lists consumer groups. Groups of other protocol types are omitted.
+    /// Lists consumer groups. Groups of other protocol types are omitted. The membership is `None`
+    /// if the broker lists no states.
     pub(crate) fn groups(
         &self,
         timeout: Duration,
-    ) -> Result<Vec<(String, GroupMembership)>, KafkaError> {
+    ) -> Result<Vec<(String, Option<GroupMembership>)>, KafkaError> {
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS;
         let request = NativeRequest::new(self, operation, timeout);
         // SAFETY: all three pointers are valid, and the request copies its arguments.
@@ -236,25 +237,21 @@ fn start_listing_offsets<'c>(
     Ok(request)
 }
 
-fn membership(group: GroupListingRef<'_>) -> GroupMembership {
+fn membership(group: GroupListingRef<'_>) -> Option<GroupMembership> {
     use sys::rd_kafka_consumer_group_state_t as State;
-    let has_members = match accessors::rd_kafka_ConsumerGroupListing_state(group) {
+    let is_simple = accessors::rd_kafka_ConsumerGroupListing_is_simple_consumer_group(group) != 0;
+    let has_consumer_protocol = accessors::rd_kafka_ConsumerGroupListing_type(group)
+        == sys::rd_kafka_consumer_group_type_t::RD_KAFKA_CONSUMER_GROUP_TYPE_CONSUMER;
+    match accessors::rd_kafka_ConsumerGroupListing_state(group) {
         State::RD_KAFKA_CONSUMER_GROUP_STATE_EMPTY | State::RD_KAFKA_CONSUMER_GROUP_STATE_DEAD => {
-            false
+            Some(if is_simple { GroupMembership::Never } else { GroupMembership::Empty })
         }
-        // Either the broker is older than 2.6, or the state is Assigning or Reconciling.
-        State::RD_KAFKA_CONSUMER_GROUP_STATE_UNKNOWN => {
-            accessors::rd_kafka_ConsumerGroupListing_type(group)
-                == sys::rd_kafka_consumer_group_type_t::RD_KAFKA_CONSUMER_GROUP_TYPE_CONSUMER
+        // With the consumer protocol, an unknown state is Assigning or Reconciling. Otherwise the
+        // broker is older than 2.6.
+        State::RD_KAFKA_CONSUMER_GROUP_STATE_UNKNOWN if !has_consumer_protocol => {
+            is_simple.then_some(GroupMembership::Never)
         }
-        _ => true,
-    };
-    if has_members {
-        GroupMembership::Active
-    } else if accessors::rd_kafka_ConsumerGroupListing_is_simple_consumer_group(group) != 0 {
-        GroupMembership::Never
-    } else {
-        GroupMembership::Empty
+        _ => Some(GroupMembership::Active),
     }
 }
 

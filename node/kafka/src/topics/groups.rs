@@ -41,7 +41,8 @@ impl KafkaAdmin {
         Ok(self.groups_of_any_type(timeout)?.into_keys().collect())
     }
 
-    /// Lists the consumer groups with their membership. Brokers before 2.6 report no members.
+    /// Lists the consumer groups with their membership. The listing of a broker before 2.6 has no
+    /// states, so its groups are also described.
     ///
     /// # Errors
     ///
@@ -50,12 +51,29 @@ impl KafkaAdmin {
         &self,
         timeout: Duration,
     ) -> Result<BTreeMap<String, GroupMembership>, Fault> {
-        let groups = self.client.groups(timeout).map_err(|error| self.fault(&error))?;
-        Ok(groups.into_iter().collect())
+        let listed = self.client.groups(timeout).map_err(|error| self.fault(&error))?;
+        let mut described = BTreeMap::new();
+        if listed.iter().any(|(_, membership)| membership.is_none()) {
+            let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
+            for (name, group) in states {
+                if let Ok(group) = group {
+                    described.insert(name, group.state);
+                }
+            }
+        }
+
+        let groups = listed.into_iter().map(|(name, membership)| {
+            let membership = membership.unwrap_or_else(|| match described.get(&name) {
+                Some(ClassicGroupState::Active) => GroupMembership::Active,
+                _ => GroupMembership::Empty,
+            });
+            (name, membership)
+        });
+        Ok(groups.collect())
     }
 
     /// Like [`Self::group_membership`], with streams groups and share groups. Describes every
-    /// group, and so finds members on brokers before 2.6 too.
+    /// group.
     ///
     /// # Errors
     ///
@@ -65,10 +83,17 @@ impl KafkaAdmin {
         timeout: Duration,
     ) -> Result<BTreeMap<String, GroupMembership>, Fault> {
         let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
-        let states = states
-            .into_iter()
-            .map(|(name, described)| (name, described.ok().map(|group| group.state)));
-        Ok(with_described_states(self.group_membership(timeout)?, states))
+        // The classic protocol cannot describe groups of newer protocols, or groups on which the
+        // user lacks Describe.
+        let others = states.into_iter().filter(|(_, group)| {
+            matches!(
+                group.as_ref().map(|group| group.state),
+                Ok(ClassicGroupState::Dead | ClassicGroupState::Unreported) | Err(_)
+            )
+        });
+        let others = others.map(|(name, _)| (name, GroupMembership::Unknown));
+        // The later entries win, so a consumer group gets its actual membership.
+        Ok(others.chain(self.group_membership(timeout)?).collect())
     }
 
     /// Whether a classic group of any protocol type, such as that of Kafka Connect's workers, has
@@ -338,29 +363,6 @@ fn committed_offset(entry: PartitionListEntry<'_>) -> Result<Option<GroupOffset>
     }))
 }
 
-/// Completes the listed consumer groups with the state in each group's classic description, which
-/// is `None` if the broker has refused it.
-fn with_described_states(
-    mut groups: BTreeMap<String, GroupMembership>,
-    states: impl Iterator<Item = (String, Option<ClassicGroupState>)>,
-) -> BTreeMap<String, GroupMembership> {
-    for (name, state) in states {
-        match state {
-            // The listing of a broker before 2.6 has no states.
-            Some(ClassicGroupState::Active) => {
-                groups.entry(name).and_modify(|membership| *membership = GroupMembership::Active);
-            }
-            Some(ClassicGroupState::Empty) => {}
-            // The classic protocol cannot describe groups of newer protocols, or groups on which
-            // the user lacks Describe. A consumer group keeps its listed membership.
-            Some(ClassicGroupState::Dead | ClassicGroupState::Unreported) | None => {
-                groups.entry(name).or_insert(GroupMembership::Unknown);
-            }
-        }
-    }
-    groups
-}
-
 fn partition_list(group: &str, offsets: &[GroupOffset]) -> Result<PartitionList, Fault> {
     let mut list = PartitionList::with_capacity(offsets.len());
     let object = format!("consumer group {group}");
@@ -372,31 +374,4 @@ fn partition_list(group: &str, offsets: &[GroupOffset]) -> Result<PartitionList,
             .map_err(|error| error.fault(object.as_str()))?;
     }
     Ok(list)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn description_finds_the_members_that_an_old_listing_omits() {
-        use GroupMembership::{Active, Empty, Unknown};
-        let named = |(name, membership): (&str, GroupMembership)| (name.to_owned(), membership);
-        let listed = [("busy", Empty), ("idle", Empty), ("modern", Active)].map(named);
-        let states = [
-            ("busy", Some(ClassicGroupState::Active)),
-            ("connect", Some(ClassicGroupState::Active)),
-            ("idle", Some(ClassicGroupState::Empty)),
-            ("modern", Some(ClassicGroupState::Dead)),
-            ("streams", None),
-        ];
-        let states = states.into_iter().map(|(name, state)| (name.to_owned(), state));
-
-        let expected =
-            [("busy", Active), ("idle", Empty), ("modern", Active), ("streams", Unknown)];
-        assert_eq!(
-            with_described_states(BTreeMap::from(listed), states),
-            BTreeMap::from(expected.map(named))
-        );
-    }
 }

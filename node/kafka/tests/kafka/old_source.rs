@@ -1,7 +1,11 @@
 //! Tests consuming from and administering Kafka 0.10, 1.0 and 2.0.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use rdkafka::ClientConfig;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use tidewire_copy::GroupMembership;
 use tidewire_kafka::codec::codec_of;
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, OffsetSpec};
 use tidewire_kafka::{
@@ -166,4 +170,22 @@ fn kafka_2_0_supports_consume_and_admin() {
     check_metadata_and_offsets(&topics);
     check_create(&topics);
     check_alter(&topics);
+}
+
+#[test]
+fn kafka_2_0_reports_whether_a_group_has_members() {
+    let (kafka, _, topics) = start(V2_0);
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", kafka.bootstrap()).set("group.id", "billing");
+    let member: BaseConsumer = config.create().expect("a consumer");
+    member.subscribe(&["orders"]).expect("subscribed");
+    wait_until("the member has both partitions", || {
+        drop(member.poll(Duration::ZERO));
+        member.assignment().expect("an assignment").count() == 2
+    });
+
+    let membership = || topics.group_membership(REQUEST_TIMEOUT).expect("groups").remove("billing");
+    assert_eq!(membership(), Some(GroupMembership::Active));
+    drop(member);
+    wait_until("the group has no members", || membership() != Some(GroupMembership::Active));
 }
