@@ -158,9 +158,14 @@ pub(crate) trait FormatText: AsRef<str> {
         word.to_snake_case().replace('_', " ").sentence()
     }
 
-    /// Capitalizes the first letter.
+    /// Capitalizes the first letter, unless the first word is a key or an identifier.
     fn sentence(&self) -> String {
-        let mut chars = self.as_ref().chars();
+        let text = self.as_ref();
+        let word = text.split_whitespace().next().unwrap_or_default().trim_end_matches('.');
+        if word.contains(['.', '_']) || word.contains(char::is_uppercase) {
+            return text.to_owned();
+        }
+        let mut chars = text.chars();
         chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).collect()
     }
 
@@ -221,6 +226,14 @@ mod tests {
         let durations = [999_u64, 1_250, 3_725_000].map(|ms| ms.duration());
         assert_eq!(durations, ["999 ms", "1.2 s", "1h 2m"]);
         assert_eq!([Some(1_234_567_u64), None].map(|it| it.grouped()), ["1,234,567", "—"]);
+    }
+
+    #[test]
+    fn sentence_keeps_the_case_of_a_leading_identifier() {
+        for text in ["target.createTopics is set", "wal_level is low", "syncGroups is empty"] {
+            assert_eq!(text.sentence(), text);
+        }
+        assert_eq!("failed. See wal_level".sentence(), "Failed. See wal_level");
     }
 
     #[test]

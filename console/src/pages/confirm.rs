@@ -12,6 +12,8 @@ pub(super) struct Confirmation<'a> {
     /// The label of the button, such as `Delete task`.
     action: &'static str,
     name: String,
+    /// The heading, if it is not `action` followed by `name`. Backticks enclose identifiers.
+    question: Option<String>,
     effects: Vec<String>,
     /// Where Cancel leads.
     back: String,
@@ -32,6 +34,7 @@ impl<'a> Confirmation<'a> {
             cx,
             action,
             name: cx.name(),
+            question: None,
             effects: Vec::new(),
             back: back.into(),
             asks_for_name: false,
@@ -41,6 +44,10 @@ impl<'a> Confirmation<'a> {
 
     pub(super) fn subject(self, name: String) -> Self {
         Self { name, ..self }
+    }
+
+    pub(super) fn with_question(self, question: impl Into<String>) -> Self {
+        Self { question: Some(question.into()), ..self }
     }
 
     pub(super) fn asking_for_name(self) -> Self {

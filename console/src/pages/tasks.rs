@@ -46,7 +46,16 @@ pub(super) async fn fetch(cx: &RequestContext) -> Result<pb::ListTasksResponse, 
 
 pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
     let pb::ListTasksResponse { tasks, leftovers, file_problems } = fetch(&cx).await?;
-    let tasks = tasks.into_iter().map(ReportedTask::new).collect::<Result<Vec<_>, _>>()?;
+    let request = pb::ClusterStatusRequest {};
+    let cluster = cx.reader().call("cluster", request, Admin::cluster_status).await?;
+    let dead_coordinators = cluster.members.into_iter().filter(|member| !member.healthy);
+    let dead_nodes: Vec<_> =
+        cluster.nodes.into_iter().filter(is_absent).map(|node| node.name).collect();
+
+    let mut tasks = tasks.into_iter().map(ReportedTask::new).collect::<Result<Vec<_>, _>>()?;
+    for task in &mut tasks {
+        task.note_absent_nodes(&dead_nodes);
+    }
     let total = tasks.len();
     let synchronizing = tasks.iter().filter(|task| task.is_synchronizing()).count();
     let needing_attention = tasks.iter().filter(|task| task.needs_attention()).count();
@@ -64,10 +73,6 @@ pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
         .text("Node", |task| task.nodes().first().copied().unwrap_or_default())
         .headings();
 
-    let request = pb::ClusterStatusRequest {};
-    let cluster = cx.reader().call("cluster", request, Admin::cluster_status).await?;
-    let dead_coordinators = cluster.members.into_iter().filter(|member| !member.healthy);
-    let dead_nodes = cluster.nodes.into_iter().filter(is_absent);
     let page = List {
         cx: &cx,
         tasks: Paged::new(selected, cx.params.number("page")),
@@ -84,7 +89,7 @@ pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
         leftovers,
         file_problems,
         dead_coordinators: dead_coordinators.map(|member| member.id).collect(),
-        dead_nodes: dead_nodes.map(|node| node.name).collect(),
+        dead_nodes,
         drafts: wizard::unfinished(&cx),
     };
     cx.render("Tasks", &page)

@@ -223,6 +223,7 @@ fn release_shows_its_progress_until_the_task_has_caught_up() -> Result<()> {
     browser.click("More")?;
     browser.click("Release…")?;
     browser.fill("Type the task's name to confirm", "console-release")?;
+    assert_eq!(browser.text("#confirmation h1")?, "Release the slot of console-release?");
     inspect(browser, "task-release")?;
     task.cluster.points.arm("before_end_txn")?;
     task.insert(1..=2);

@@ -92,7 +92,16 @@ fn check_problems(browser: &Browser, cluster: &TestCluster) -> Result<()> {
     open(browser, cluster, "/tasks/mirror")?;
     browser.wait_for("#problems", "gone")?;
     browser.wait_for("#problems", "lost")?;
+    browser.wait_for(".charts figure:last-child strong", "—")?;
     inspect(browser, "problems-copy")?;
+
+    // The topic matched before its target was deleted.
+    for tab in ["topics", "partitions"] {
+        open(browser, cluster, &format!("/tasks/mirror/{tab}?search=lost"))?;
+        browser.wait_for("tbody .badge.bad", "Blocked")?;
+        browser.wait_for(".comparison .badge.neutral", "Matched")?;
+        browser.wait_for(".comparison time", ":")?;
+    }
 
     open(browser, cluster, "/")?;
     browser.wait_for("#tasks .name", "mirror")?;

@@ -97,6 +97,8 @@ fn default_task_on_one_broker_shows_its_rows_as_text() -> Result<()> {
     cluster.kill("node-1")?;
     browser.click("Tidewire")?;
     browser.wait_for("#dead-nodes", "node-1")?;
+    assert_eq!(browser.text("#summary .tiles .bad dd")?, "2", "both tasks need attention");
+    assert_eq!(browser.text("#tasks .health.good")?, "");
     assert!(!browser.offers("New task first")?);
     inspect(browser, "tasks-dead-node")
 }

@@ -147,17 +147,17 @@ pub(crate) async fn repair(cx: Arc<RequestContext>) -> PageResult {
         )
     };
 
-    let (subject, back_url) = if is_copy {
-        (
-            if table.is_empty() { "the rejected records and all verdicts" } else { table },
-            page.url.clone(),
-        )
+    let back_url = if is_copy { page.url.clone() } else { format!("{}/tables", page.url) };
+    let confirmation = Confirmation::new(&cx, action, &back_url).repeating(["table", "dismiss"]);
+    let confirmation = if !table.is_empty() {
+        confirmation.subject(table.to_owned())
+    } else if is_copy {
+        confirmation.with_question(format!("{action} the rejected records and all verdicts?"))
+    } else if dismiss {
+        confirmation.with_question("Dismiss the warnings of all tables?")
     } else {
-        (if table.is_empty() { "all tables" } else { table }, format!("{}/tables", page.url))
+        confirmation.with_question("Repair all tables?")
     };
-    let confirmation = Confirmation::new(&cx, action, &back_url)
-        .subject(subject.to_owned())
-        .repeating(["table", "dismiss"]);
     if !confirmation.is_given() {
         return confirmation.ask(effects);
     }
@@ -236,7 +236,9 @@ pub(crate) async fn recover(cx: Arc<RequestContext>) -> PageResult {
 pub(crate) async fn release(cx: Arc<RequestContext>) -> PageResult {
     cx.require("ReleaseSlot")?;
     let page = TaskHeader::fetch(&cx).await?;
-    let confirmation = Confirmation::new(&cx, "Release slot", &page.url).asking_for_name();
+    let confirmation = Confirmation::new(&cx, "Release slot", &page.url)
+        .with_question(format!("Release the slot of `{}`?", cx.name()))
+        .asking_for_name();
     if confirmation.is_given() {
         cx.worker().call(&page.object(), page.request(), Admin::release_slot).await?;
         return recorded(&page.url);

@@ -36,7 +36,9 @@ pub(crate) async fn wait(cx: Arc<RequestContext>) -> PageResult {
 pub(crate) async fn release(cx: Arc<RequestContext>) -> PageResult {
     cx.require("CatchUpAndReleaseSlot")?;
     let page = TaskHeader::fetch(&cx).await?;
-    let confirmation = Confirmation::new(&cx, "Release slot", &page.url).asking_for_name();
+    let confirmation = Confirmation::new(&cx, "Release slot", &page.url)
+        .with_question(format!("Release the slot of `{}`?", cx.name()))
+        .asking_for_name();
     if !confirmation.is_given() {
         return confirmation.with_field("request", request_id()).ask([
             "The task delivers the changes that are committed so far, and pauses. Stop writes first, because later changes may not be delivered.",

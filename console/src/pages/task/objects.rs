@@ -56,6 +56,10 @@ pub(super) fn sort_tables(cx: &RequestContext, tables: &mut [TableReport]) -> He
         .headings()
 }
 
+pub(super) fn is_being_compared(table: &TableReport) -> bool {
+    table.comparison.as_ref().is_some_and(|comparison| comparison.is_running)
+}
+
 fn rank_or_last(table: &TableReport) -> u8 {
     rank(table).unwrap_or(u8::MAX)
 }
@@ -90,8 +94,16 @@ struct Partition<'a> {
     lag: i64,
     node: &'a str,
     has_problem: bool,
+    is_blocked: bool,
     /// The verdict on the whole topic.
     verdict: Option<&'a TopicVerdict>,
+}
+
+impl Partition<'_> {
+    /// Returns the lag, unless it is the 0 that a shard reports for want of an end offset.
+    fn known_lag(&self) -> Option<u64> {
+        if self.is_blocked && self.lag == 0 { None } else { self.lag.number() }
+    }
 }
 
 pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
@@ -107,13 +119,20 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
 
     let mut partitions = Vec::new();
     for shard in &page.task.shards {
+        let topic_problems = shard.report.iter().flat_map(|report| &report.topic_problems);
+        let blocked: BTreeSet<_> = topic_problems
+            .filter(|problem| problem.blocked)
+            .map(|problem| (problem.topic.as_str(), problem.partition))
+            .collect();
         let reported = shard.report.iter().flat_map(|report| &report.partitions);
         partitions.extend(reported.filter(|partition| is_shown(&partition.topic)).map(
             |progress| {
                 let lag = progress.source.saturating_sub(progress.durable).max(0);
                 let has_problem = with_problems.contains(&progress.topic);
+                let is_blocked = blocked.contains(&(progress.topic.as_str(), None))
+                    || blocked.contains(&(progress.topic.as_str(), Some(progress.partition)));
                 let verdict = verdicts.get(&progress.topic);
-                Partition { progress, lag, node: &shard.node, has_problem, verdict }
+                Partition { progress, lag, node: &shard.node, has_problem, is_blocked, verdict }
             },
         ));
     }
@@ -127,7 +146,7 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
         .number("Partition", |row| u64::from(row.progress.partition))
         .number("End offset", |row| row.progress.source)
         .number("Copied to", |row| row.progress.durable)
-        .number("Lag", |row| row.lag)
+        .number("Lag", Partition::known_lag)
         .unseen("Relative lag")
         .text("Node", |row| row.node)
         .text("Verdict", |row| row.verdict.map_or("", |verdict| verdict.kind.as_str()))

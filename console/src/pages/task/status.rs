@@ -26,6 +26,8 @@ const SOURCE_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) struct ReportedTask {
     pub(crate) reported: pb::Task,
     problems: TaskProblems,
+    /// Whether a shard is known to be on a node that sends no heartbeats.
+    has_absent_node: bool,
 }
 
 impl Deref for ReportedTask {
@@ -38,7 +40,20 @@ impl Deref for ReportedTask {
 
 impl ReportedTask {
     pub(crate) fn new(reported: pb::Task) -> Result<Self, CommandError> {
-        Ok(Self { problems: TaskProblems::of(&reported)?, reported })
+        Ok(Self { problems: TaskProblems::of(&reported)?, reported, has_absent_node: false })
+    }
+
+    /// Takes note of the nodes that send no heartbeats. The leader lists them as absent before it
+    /// reports a problem for their tasks.
+    pub(crate) fn note_absent_nodes(&mut self, names: &[String]) {
+        self.has_absent_node = self.shards.iter().any(|shard| names.contains(&shard.node));
+        if self.has_absent_node && self.health() == Some(Health::Healthy) {
+            Health::Unknown.as_str().clone_into(&mut self.reported.health);
+        }
+    }
+
+    pub(crate) fn has_absent_node(&self) -> bool {
+        self.has_absent_node
     }
 
     pub(crate) async fn fetch(cx: &RequestContext, name: &str) -> Result<Self, CommandError> {
@@ -81,6 +96,14 @@ impl ReportedTask {
         &self.problems.entries
     }
 
+    /// Whether a problem stops the delivery of a table or a source topic, or of a part of it.
+    pub(crate) fn is_blocked(&self, object: &str) -> bool {
+        self.problems().iter().any(|problem| {
+            problem.kind == ProblemKind::PartlyBlocked
+                && problem.names.iter().any(|name| name == object)
+        })
+    }
+
     /// Counts the problems after the first.
     pub(crate) fn other_problems(&self) -> usize {
         self.problems.others()
@@ -99,7 +122,10 @@ impl ReportedTask {
         let has_unlisted_problem = self.problems.count.is_none()
             && (matches!(self.health(), Some(Health::Failed | Health::Degraded))
                 || self.is_silent());
-        !self.problems().is_empty() || has_unlisted_problem || self.has_firing_alert()
+        !self.problems().is_empty()
+            || has_unlisted_problem
+            || self.has_absent_node
+            || self.has_firing_alert()
     }
 
     /// Returns a sort key that puts the tasks that need attention first, ordered by their most
@@ -127,6 +153,7 @@ impl ReportedTask {
         match self.problems().first() {
             Some(problem) if problem.kind.is_severe() => "bad",
             Some(_) => "warn",
+            None if self.has_absent_node => "warn",
             None => self.health.tone(),
         }
     }
@@ -176,6 +203,9 @@ impl ReportedTask {
     }
 
     pub(crate) fn delay(&self) -> Option<Duration> {
+        if self.has_absent_node && self.problems().is_empty() {
+            return None;
+        }
         task::delay_ms(self).map(Duration::from_millis)
     }
 
@@ -195,10 +225,23 @@ impl ReportedTask {
     /// is no current measurement.
     pub(crate) fn backlog(&self) -> Option<u64> {
         if self.is_copy() {
-            return self.lag;
+            return if self.has_topic_of_unknown_lag() { None } else { self.lag };
         }
         let is_measured = !self.wal_stale && (self.is_reporting() || self.idle_wal_bytes > 0);
         is_measured.then(|| task::wal_retained_bytes(self))
+    }
+
+    /// Whether a blocked topic shows no lag. A shard that cannot read the end of a topic reports
+    /// the copied offset in its place.
+    fn has_topic_of_unknown_lag(&self) -> bool {
+        let lagging: BTreeSet<_> = reports(self)
+            .flat_map(|report| &report.partitions)
+            .filter(|partition| partition.source > partition.durable)
+            .map(|partition| &partition.topic)
+            .collect();
+        reports(self)
+            .flat_map(|report| &report.topic_problems)
+            .any(|problem| problem.blocked && !lagging.contains(&problem.topic))
     }
 
     pub(crate) fn counters(&self) -> Counters {
