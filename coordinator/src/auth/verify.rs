@@ -56,7 +56,7 @@ impl TokenVerifier {
     /// Verifies the `authorization` header of a call from `client`.
     pub(super) async fn verify(&self, header: &str, client: IpAddr) -> Result<Bearer, Status> {
         let Some(hash) = parse_bearer(header) else {
-            let message = "is malformed: expected `Bearer tw_` and 64 hexadecimal digits";
+            let message = "is malformed: a bearer token is `tw_` and 64 hexadecimal digits";
             return Err(self.refuse_unknown(client, message));
         };
         let leader = self.context.leader()?;

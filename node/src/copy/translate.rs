@@ -187,7 +187,8 @@ fn translation(
             let reason = if reverse {
                 "it is not a target partition of the task; use the topic's name on the target"
             } else {
-                "it is not a source partition that the task has copied; for one of the target, reverse the direction"
+                "it is not a source partition that the task has copied; to translate an offset \
+                 of the target, reverse the direction"
             };
             (None, Some(reason.to_owned()))
         }

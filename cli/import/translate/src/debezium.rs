@@ -193,7 +193,11 @@ fn replication(
         translation.document.set("partitionedTables", "root");
     }
     if !has_publication {
-        translation.warn("plugin.name: the task uses pgoutput, which marks unchanged TOASTed values and sends truncates in its own way; a takeover needs a copy of the slot, and explains how to make it");
+        translation.warn(
+            "plugin.name: the task uses pgoutput, which marks unchanged TOASTed values and sends \
+             truncates in its own way; a takeover needs a copy of the slot, and prints the \
+             commands that make one",
+        );
     }
     ConnectorIdentity::Debezium { name, slot, publication, drops_slot }
 }

@@ -50,6 +50,9 @@ fn start_copy() -> Result<CopyTask> {
     }
     copy.start("shards: 1");
     copy.prove(&topics);
+    copy.cluster.poll("task topics mirror --topic lost", |report| {
+        report["topics"][0]["verdict"]["result"] == "matched"
+    })?;
 
     copy.source.delete_topic("gone")?;
     copy.target.delete_topic("lost")?;
