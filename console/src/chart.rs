@@ -106,7 +106,7 @@ impl Chart {
             .x_labels(6)
             .y_labels(5)
             .x_label_formatter(&|x| if *x < -0.01 { format!("{x:.0}m") } else { "now".to_owned() })
-            .y_label_formatter(&|y| format!("{}{suffix}", (y * 10.0).round() / 10.0))
+            .y_label_formatter(&|y| axis_label(*y, suffix))
             .draw()?;
 
         let mut points = segments.concat();
@@ -162,6 +162,12 @@ impl fmt::Display for Chart {
         }
         f.write_str("</svg>")
     }
+}
+
+/// Formats a value of the vertical axis. Zero needs no unit.
+fn axis_label(value: f64, suffix: &str) -> String {
+    let rounded = (value * 10.0).round() / 10.0;
+    if rounded > 0.0 { format!("{rounded}{suffix}") } else { "0".to_owned() }
 }
 
 // The SVG contains only numbers and the constants of this module.

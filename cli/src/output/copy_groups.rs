@@ -60,7 +60,7 @@ impl<'a> CopyGroupsView<'a> {
         }
     }
 
-    pub(crate) fn render(&self) -> String {
+    pub(crate) fn render(&self, is_cut_over: bool) -> String {
         if self.groups.is_empty() {
             return "no group that the task's user may describe has offsets in its topics".into();
         }
@@ -74,12 +74,16 @@ impl<'a> CopyGroupsView<'a> {
             .render();
 
         let urgent = self.groups.iter().filter(|group| group.needs_attention).count();
-        let summary = format!(
-            "{}, {urgent} needing attention; the cutover makes the final check:\n  \
-             tidewire task cutover {} --dry-run",
-            counted(self.groups.len(), "group"),
-            self.task
-        );
+        let counts = format!("{}, {urgent} needing attention", counted(self.groups.len(), "group"));
+        let summary = if is_cut_over {
+            format!("{counts}; all topics are cut over")
+        } else {
+            format!(
+                "{counts}; the cutover makes the final check:\n  \
+                 tidewire task cutover {} --dry-run",
+                self.task
+            )
+        };
         let explained = self.groups.iter().filter(|group| !group.reasons.is_empty());
         let paragraphs = explained.map(|group| {
             paragraph(&format!("group {} ({})", group.name, group.state), &group.reasons)

@@ -48,6 +48,9 @@ pub(crate) struct TaskView {
     /// Undelivered WAL bytes, or source offsets of a copy. `None` if unknown.
     #[serde(skip)]
     lag: Option<u64>,
+    /// Whether all topics are known to be cut over.
+    #[serde(skip)]
+    pub(crate) is_cut_over: bool,
     phase: String,
     health: String,
     desired: String,
@@ -240,6 +243,7 @@ impl TryFrom<pb::Task> for TaskView {
             source: spec.as_ref().map(TaskSpec::describe_source),
             target: spec.as_ref().map(TaskSpec::describe_target),
             lag: task.lag,
+            is_cut_over: false,
             delay_ms: delay_ms(&task),
             wal_retained_bytes: retained,
             wal: WalView::new(&budget, retained, task.wal_stale),

@@ -1,6 +1,8 @@
 //! The lines below a task's row: its source, its target, its progress and its last verdict.
 
-use tidewire_shared::counted;
+use std::collections::BTreeSet;
+
+use tidewire_shared::{ProblemKind, counted};
 
 use super::{TaskView, tables, verdicts};
 use crate::output::{or_dash, size};
@@ -18,19 +20,43 @@ pub(super) fn paragraph(task: &TaskView) -> String {
 
 /// Says what the task has left to deliver.
 fn progress(task: &TaskView) -> String {
+    if task.is_cut_over {
+        return "cut over".to_owned();
+    }
+    let blocked = blocked_objects(task);
     if task.caught_up {
-        return "caught up".to_owned();
+        return match blocked {
+            Some(blocked) => format!("caught up, except for {blocked}"),
+            None => "caught up".to_owned(),
+        };
     }
 
     let mut pending = Vec::new();
     if let snapshots @ 1.. = tables::count_snapshots(task) {
         pending.push(counted(snapshots, "snapshot"));
     }
+    let is_idle = pending.is_empty() && task.lag == Some(0);
     match task.lag {
         Some(offsets) if task.is_copy() => pending.push(counted(offsets, "offset")),
         Some(bytes) => pending.push(format!("{} of WAL", size(bytes))),
         None if pending.is_empty() => return "unknown".to_owned(),
         None => {}
     }
-    format!("{} to deliver", pending.join(" and "))
+    let pending = pending.join(" and ");
+    match blocked {
+        Some(blocked) if is_idle => format!("nothing to deliver, except for {blocked}"),
+        Some(blocked) => format!("{pending} to deliver; {blocked} may have more"),
+        None => format!("{pending} to deliver"),
+    }
+}
+
+/// Counts the blocked topics or tables, if there are any. The task's lag may omit their backlog.
+fn blocked_objects(task: &TaskView) -> Option<String> {
+    let problems = task.problems.entries.iter();
+    let names: BTreeSet<_> = problems
+        .filter(|problem| problem.kind == ProblemKind::PartlyBlocked)
+        .flat_map(|problem| &problem.names)
+        .collect();
+    let noun = if task.is_copy() { "blocked topic" } else { "blocked table" };
+    (!names.is_empty()).then(|| counted(names.len(), noun))
 }

@@ -154,7 +154,7 @@ fn progress_is_what_is_left_to_deliver_or_unknown() {
     for (mut task, lag, expected) in [
         (synchronizing(), None, "unknown"),
         (synchronizing(), Some(2_048), "2.0KiB of WAL to deliver"),
-        (degraded(), Some(0), "1 snapshot and 0B of WAL to deliver"),
+        (degraded(), Some(0), "1 snapshot and 0B of WAL to deliver; 1 blocked table may have more"),
         (copy, Some(3), "3 offsets to deliver"),
     ] {
         task.lag = lag;
@@ -162,6 +162,46 @@ fn progress_is_what_is_left_to_deliver_or_unknown() {
         let text = task_table(&TaskView::try_from(task).expect("a task"), false);
         assert!(text.contains(&format!("\nprogress: {expected}\n")), "{text}");
     }
+}
+
+#[test]
+fn progress_excepts_a_blocked_topic() {
+    let fault = wire::Fault {
+        kind: "SourceDenied".into(),
+        object: "topic clicks".into(),
+        message: "may not be read".into(),
+        remedy: "grant READ".into(),
+        ..Default::default()
+    };
+    let problem = wire::TopicProblem {
+        topic: "clicks".into(),
+        blocked: true,
+        fault: Some(fault),
+        ..Default::default()
+    };
+    for (is_caught_up, lag, expected) in [
+        (true, 0, "caught up, except for 1 blocked topic"),
+        (false, 0, "nothing to deliver, except for 1 blocked topic"),
+        (false, 3, "3 offsets to deliver; 1 blocked topic may have more"),
+    ] {
+        let mut task =
+            pb::Task { kind: "kafka_to_kafka".into(), lag: Some(lag), ..synchronizing() };
+        let report = task.shards[0].report.as_mut().expect("a report");
+        report.caught_up = is_caught_up;
+        report.topic_problems.push(problem.clone());
+        let text = task_table(&TaskView::try_from(task).expect("a task"), false);
+        assert!(text.contains(&format!("\nprogress: {expected}\n")), "{text}");
+    }
+}
+
+#[test]
+fn finished_cutover_changes_the_progress_but_not_the_json() {
+    let task = pb::Task { phase: "Paused".into(), ..synchronizing() };
+    let mut view = TaskView::try_from(task).expect("a task");
+    let json = serde_json::to_string(&view).expect("json");
+    view.is_cut_over = true;
+    assert!(task_table(&view, false).contains("\nprogress: cut over\n"));
+    assert_eq!(serde_json::to_string(&view).expect("json"), json);
 }
 
 #[test]
@@ -322,7 +362,7 @@ fn text_shows_only_tables_that_are_not_simply_streaming() {
 
         source:   db1:5432/shop
         target:   kafka1:9092
-        progress: caught up
+        progress: caught up, except for 1 blocked table
         verdict:  not reported
 
         partly blocked: table public.backup

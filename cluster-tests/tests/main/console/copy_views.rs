@@ -87,6 +87,10 @@ fn steps_for_a_blocked_topic_and_a_group_on_the_target_lead_to_a_cutover() -> Re
     browser.fill("Task name", task.name())?;
     browser.click("Cut over")?;
     browser.wait_for("#cut-over-done", "These topics are cut over")?;
+    assert!(!browser.text("#cut-over-done")?.contains("other topics"));
+    until("`task groups` shows the cutover", || {
+        task.run("groups").contains("needing attention; all topics are cut over")
+    });
     let next = Reader::as_group(target, ("shipping", false), "orders", 1)?;
     assert_eq!(next[0].text(), "orders 3");
     Ok(())

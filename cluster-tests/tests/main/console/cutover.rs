@@ -52,6 +52,7 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     task.source.commit("stray", "clicks", 1, "");
     browser.click("Check")?;
     browser.wait_for("main", "is not in syncGroups")?;
+    browser.wait_for("#cut-over-refused", "The cutover is refused")?;
     inspect(browser, "cutover-blocked")?;
     browser.click("Accept not_synchronized:stray")?;
     browser.click("Check")?;
@@ -64,6 +65,7 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     assert_eq!(task.status()["heldTopics"], json!({"clicks": "cut_over"}));
     inspect(browser, "cutover-done")?;
     assert!(!browser.offers("Check")?);
+    browser.wait_for("#cut-over-done", "Cut over other topics")?;
     assert!(!browser.text("#task")?.contains("All topics"));
 
     task.run("cutover --force");
@@ -71,6 +73,10 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     browser.wait_for("#resume:not(.primary)", "Resume")?;
     browser.wait_for("#task", "All topics are cut over")?;
     inspect(browser, "cutover-finished")?;
+    browser.click("Tidewire")?;
+    browser.wait_for("#tasks", "Cut over")?;
+    assert!(!browser.text("#tasks")?.contains("Health unknown"));
+    until("`task get` shows the cutover", || task.run("get").contains("progress: cut over"));
     open("records?topic=clicks")?;
     browser.wait_for(".record", "clicks 4")?;
     inspect(browser, "records-copy")

@@ -6,6 +6,7 @@ use askama::Template;
 use tidewire_client::Admin;
 use tidewire_client::report::{CutoverTopic, cutover_topics, describe_group};
 use tidewire_client::status::ReportedTaskAction;
+use tidewire_client::task::is_known_to_be_cut_over;
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage};
 
 use super::TaskHeader;
@@ -22,6 +23,17 @@ struct Cutover<'a> {
     response: Option<&'a CutOverTaskResponse>,
     topics: Vec<CutoverTopic<'a>>,
     is_done: bool,
+    /// Whether the cutover is done, and the task may have topics that are not cut over.
+    has_other_topics: bool,
+}
+
+impl Cutover<'_> {
+    /// Returns the number of offsets that are not copied. A blocked topic may have lost its copy,
+    /// so its lag of 0 is unknown.
+    fn lag(&self, topic: &CutoverTopic<'_>) -> Option<u64> {
+        let lag = topic.lag();
+        if lag == Some(0) && self.page.task.is_blocked(topic.source) { None } else { lag }
+    }
 }
 
 pub(crate) async fn cutover(cx: Arc<RequestContext>) -> PageResult {
@@ -49,5 +61,9 @@ pub(crate) async fn cutover(cx: Arc<RequestContext>) -> PageResult {
     let response = response.as_ref();
     let topics = response.into_iter().flat_map(cutover_topics).collect();
     let is_done = response.is_some_and(|response| response.stage() == Stage::Done);
-    page.render(&Cutover { page, request: &request, response, topics, is_done })
+    // The header learns of a complete cutover in the background, which is too late for this page.
+    let has_other_topics = is_done
+        && !request.topics.is_empty()
+        && !is_known_to_be_cut_over(&cx.reader(), &page.task).await;
+    page.render(&Cutover { page, request: &request, response, topics, is_done, has_other_topics })
 }

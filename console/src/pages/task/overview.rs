@@ -102,7 +102,11 @@ pub(crate) async fn overview(cx: Arc<RequestContext>) -> PageResult {
 
     let problems = Paged::new(task.problems().iter().collect(), cx.params.number("page"));
     let counters = task.counters();
-    let settings = settings(&EditableDocument::of(&task.spec()?));
+    let document = EditableDocument::of(&task.spec()?);
+    let mut settings = settings(&document);
+    if task.is_copy() {
+        settings.push(("Synchronized groups", synchronized_groups(&document)));
+    }
     page.render(&Overview {
         page,
         problems,
@@ -115,6 +119,24 @@ pub(crate) async fn overview(cx: Arc<RequestContext>) -> PageResult {
         more_tables,
         settings,
     })
+}
+
+/// Describes the groups whose offsets a copy synchronizes, such as `app-*, except app-test`.
+fn synchronized_groups(document: &EditableDocument) -> String {
+    let [matched, excluded] = ["syncGroups.match", "syncGroups.exclude"].map(|path| {
+        let patterns = document.list(path).iter().map(|pattern| match pattern.as_str() {
+            Some(glob) => glob.to_owned(),
+            None => pattern.to_string(),
+        });
+        patterns.collect::<Vec<_>>().join(", ")
+    });
+    if matched.is_empty() {
+        "None".to_owned()
+    } else if excluded.is_empty() {
+        matched
+    } else {
+        format!("{matched}, except {excluded}")
+    }
 }
 
 /// Returns the label and the value of each setting in the overview's summary.

@@ -179,12 +179,9 @@ impl ReportedTask {
             cx.app.cutovers.insert(&key, (Instant::now(), is_complete));
             let app = Arc::clone(&cx.app);
             let client = cx.reader().with_timeout(SOURCE_INTERVAL);
-            let request = pb::GetTaskRequest { name: self.name.clone() };
+            let reported = self.reported.clone();
             tokio::spawn(async move {
-                if let Ok(end) = client.call("task", request, Admin::get_source_end).await {
-                    // The response omits most partitions that are cut over, so it may be empty.
-                    let is_complete =
-                        end.partitions.iter().all(|partition| cut_over.contains(&partition.topic));
+                if let Ok(is_complete) = task::is_cut_over(&client, &reported).await {
                     app.cutovers.insert(&key, (Instant::now(), is_complete));
                 }
             });

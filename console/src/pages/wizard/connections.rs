@@ -25,6 +25,7 @@ struct View<'a> {
     sides: [Side; 2],
     tests: Vec<TestResult>,
     node_addresses: Vec<String>,
+    is_copy: bool,
 }
 
 struct Side {
@@ -117,7 +118,7 @@ pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageRe
         Side { name: side.name(), kind: ConnectionKind::needed(draft, side).name(), form }
     });
     let names = form(name_fields(draft), None);
-    wizard.render(&View { wizard, names, sides, tests, node_addresses })
+    wizard.render(&View { wizard, names, sides, tests, node_addresses, is_copy: draft.is_copy() })
 }
 
 /// Returns the IP addresses of all nodes.
