@@ -58,6 +58,14 @@ impl CutoverFinding {
         Self { name: format!("truncated:{topic}/{partition}"), fault, records: None }
     }
 
+    /// Returns the finding for a source topic whose target topic was deleted or recreated. `fault`
+    /// is the error with which a running task blocks the topic.
+    #[must_use]
+    pub fn replaced(topic: &str, fault: Fault) -> Self {
+        let remedy = fault.remedy.of_topic(topic);
+        Self { name: format!("replaced:{topic}"), fault: fault.remedy(remedy), records: None }
+    }
+
     /// Returns the finding for a partition whose target has deleted at least this many `records`
     /// too early, beginning with the copy of source offset `first`.
     #[must_use]

@@ -56,7 +56,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
         fault_point::reach("cutover_watch");
         std::thread::sleep(TIMING.cutover_watch);
     }
-    let copied = task.copied()?;
+    let (copied, pins) = task.copied_with_pins()?;
     if !translate.is_empty() {
         fault_point::reach("cutover_translate");
     }
@@ -85,25 +85,29 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
         save_maps(&task, &maps, &copied, &translate)?;
     }
     let clients = ClientChecks::new(&task, layout.as_ref(), &cut_over)?;
+    let replaced = logs::replaced_topics(&task.target.topics, &pins, &maps, &cut_over);
     let groups = GroupInspection {
         task: &task,
         maps: &maps,
         earlier: earlier_offsets.clone().unwrap_or_default(),
         translate,
         cut_over,
+        replaced: replaced.iter().flat_map(BTreeMap::keys).cloned().collect(),
         clients: &clients,
         has_source: layout.is_some(),
         is_survey,
     };
     let mut findings = groups.run(&mut facts);
     if is_survey {
+        // A target that cannot be checked is a finding of the cutover, and concerns no single group.
+        findings.extend(replaced.into_iter().flat_map(BTreeMap::into_values));
         return Ok(CutoverFacts { findings: findings.into_iter().map(to_wire).collect(), ..facts });
     }
     facts.group_fault = facts.group_fault.or_else(|| earlier_offsets.err().map(Into::into));
     findings.extend(clients.acl_findings(&facts.groups));
     let clusters =
         TranslationClusters { from: layout.is_some().then_some(&task.source), to: &task.target };
-    findings.extend(logs::findings(clusters, &copied, &maps, &groups.cut_over));
+    findings.extend(logs::findings(clusters, &copied, &maps, &groups.cut_over, replaced));
     if layout.is_some() {
         findings.extend(unreturned(&task, &maps, &groups.cut_over)?);
         add_uncopied_topics(&task, &mut facts);

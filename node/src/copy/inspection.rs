@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use tidewire_copy::{CopyLayout, SourceTopic, target_of};
+use tidewire_copy::{CopyLayout, PartitionKey, SourceTopic, target_of};
+use tidewire_delivery::startup::TopicPin;
 use tidewire_kafka::KafkaSettings;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::KafkaTask;
@@ -23,6 +24,9 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What a task has copied, by source topic.
 pub(super) type TopicPositions = BTreeMap<String, TopicPosition>;
+
+/// For each source partition, the pin of the target topic that has its copies.
+pub(super) type PartitionPins = BTreeMap<PartitionKey, TopicPin>;
 
 /// A copy task with clients for both clusters. All methods block.
 pub(super) struct InspectedTask {
@@ -59,21 +63,44 @@ impl InspectedTask {
 
     /// Reads the committed positions of all shards. Does not contact the source.
     pub(super) fn copied(&self) -> Result<TopicPositions, Fault> {
+        Ok(self.copied_with_pins()?.0)
+    }
+
+    /// Like [`Self::copied`], and also returns the pins that were stored with those offsets.
+    pub(super) fn copied_with_pins(&self) -> Result<(TopicPositions, PartitionPins), Fault> {
         let mut copied = TopicPositions::new();
+        let mut pins = PartitionPins::new();
         let positions =
             latest_positions(&self.spec, &self.first, self.shards.clone(), &self.cluster)?;
-        // A current shard's offset replaces that of a predecessor.
-        for (name, mut topic) in positions.into_iter().rev().flat_map(|position| position.topics) {
-            let known = copied.entry(name).or_default();
-            known.diverged.retain(|partition| !topic.partitions.contains_key(partition));
-            known.diverged.append(&mut topic.diverged);
-            known.partitions.append(&mut topic.partitions);
-            known.maps.append(&mut topic.maps);
-            if topic.id.is_known() {
-                known.id = topic.id;
+        // A current shard's offset and pin replace those of a predecessor.
+        for entry in positions.into_iter().rev() {
+            let pinned: BTreeMap<_, _> = entry.topics.iter().map(|pin| (&pin.name, pin)).collect();
+            for (name, mut topic) in entry.position.topics {
+                // Positions of early releases do not name the target. A topic for which an
+                // expression fails is not copied.
+                let target =
+                    topic.target.clone().or_else(|| target_of(&self.spec.topics, &name).ok()?);
+                let pin = target.and_then(|target| pinned.get(&target).copied());
+                for number in topic.partitions.keys() {
+                    let at = (name.clone(), *number);
+                    if let Some(pin) = pin {
+                        pins.insert(at, pin.clone());
+                    } else {
+                        pins.remove(&at);
+                    }
+                }
+
+                let known = copied.entry(name).or_default();
+                known.diverged.retain(|partition| !topic.partitions.contains_key(partition));
+                known.diverged.append(&mut topic.diverged);
+                known.partitions.append(&mut topic.partitions);
+                known.maps.append(&mut topic.maps);
+                if topic.id.is_known() {
+                    known.id = topic.id;
+                }
             }
         }
-        Ok(copied)
+        Ok((copied, pins))
     }
 
     pub(super) fn store(&self) -> Result<&MapStore, Fault> {

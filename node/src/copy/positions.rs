@@ -4,7 +4,7 @@
 use std::thread::ScopedJoinHandle;
 
 use tidewire_copy::LastPosition;
-use tidewire_delivery::startup::{PriorProgress, missing_record};
+use tidewire_delivery::startup::{PositionEntry, PriorProgress, missing_record};
 use tidewire_kafka::{
     KafkaSettings, PositionsTopic, TransactionalClient as _, TransactionalProducer, positions,
 };
@@ -72,7 +72,7 @@ pub(super) fn latest_positions(
     first: &ShardId,
     shards: Vec<pb::ShardAtRest>,
     cluster: &ClusterId,
-) -> Result<Vec<KafkaPosition>, Fault> {
+) -> Result<Vec<PositionEntry<KafkaPosition>>, Fault> {
     let shards = shards
         .into_iter()
         .map(|shard| retired_shard(first, shard))
@@ -88,7 +88,7 @@ pub(super) fn latest_positions(
         },
         Delivery::AtLeastOnce => decode_positions(&shards, cluster)?,
     };
-    Ok(entries.into_iter().flatten().map(|entry| entry.position).collect())
+    Ok(entries.into_iter().flatten().collect())
 }
 
 fn retired_shard(first: &ShardId, shard: pb::ShardAtRest) -> Result<RetiredShard, ConvertError> {

@@ -1,17 +1,50 @@
 //! Finds out which copies remain in target partitions that have lost the end of their logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_copy::PartitionKey;
+use tidewire_delivery::startup::{PinPolicy, TopicPin};
 use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_shared::Fault;
 
+use super::clients::identify_confirmed;
 use super::groups::lookup::{OffsetLookup, TranslationClusters};
 use super::maps::{MappedPartition, PartitionMaps};
+use crate::runtime::target::REQUEST_TIMEOUT;
 
 /// A target offset for each source partition.
 pub(super) type TargetOffsets = BTreeMap<PartitionKey, i64>;
+
+/// Returns the error of each pinned target topic that was deleted or recreated, by its name. The
+/// offsets of such a topic must not be compared with a map, which describes the old topic.
+pub(super) fn replaced_targets(
+    target: &KafkaAdmin,
+    pins: &BTreeSet<&TopicPin>,
+) -> Result<BTreeMap<String, Fault>, Fault> {
+    let mut replaced = BTreeMap::new();
+    if pins.is_empty() {
+        return Ok(replaced);
+    }
+
+    let names: BTreeSet<_> = pins.iter().map(|pin| pin.name.as_str()).collect();
+    let names: Vec<_> = names.into_iter().collect();
+    let policy = PinPolicy::Mirrored;
+    let brokers = target.settings().brokers();
+    for (name, response) in identify_confirmed(target, &names, REQUEST_TIMEOUT)? {
+        let fault = match response? {
+            Some(topic) => pins
+                .iter()
+                .filter(|pin| pin.name == name)
+                .filter_map(|pin| pin.difference((topic.id, topic.partitions)))
+                .find(|difference| !difference.is_accepted(policy))
+                .map(|difference| difference.fault(&name, policy, brokers)),
+            None => Some(policy.deleted_error(&name, None, brokers)),
+        };
+        replaced.extend(fault.map(|fault| (name, fault)));
+    }
+    Ok(replaced)
+}
 
 /// Returns the high watermarks of the target partitions that should hold records.
 pub(super) fn target_ends(

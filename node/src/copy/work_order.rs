@@ -45,7 +45,7 @@ pub(crate) async fn previous_targets(
     let cluster = cluster.clone();
     let previous = blocking(move || {
         let positions = latest_positions(&task, &first, shards, &cluster)?;
-        let topics = positions.into_iter().flat_map(|position| position.topics);
+        let topics = positions.into_iter().flat_map(|entry| entry.position.topics);
         Ok(topics.map(|(topic, known)| (topic, known.target)).collect())
     });
     match tokio::time::timeout(CONNECT_TIMEOUT, previous).await {

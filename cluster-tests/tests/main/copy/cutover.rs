@@ -5,7 +5,7 @@ use std::thread;
 
 use tidewire_cluster_tests::prelude::*;
 
-use super::{consume, copy_two_topics, with_three_coordinators};
+use super::{blocking_findings, consume, copy_two_topics, with_three_coordinators};
 use crate::broker_admin::BrokerAdmin as _;
 
 const LINES: &str = "shards: 2\nsyncGroups.match: [app]";
@@ -69,6 +69,30 @@ fn interrupted_cutover_of_one_topic_resumes() {
     task.wait_healthy();
 }
 
+#[test]
+fn recreated_target_topic_prevents_the_cutover_and_is_not_called_truncated() {
+    let task = copy_two_topics(CopyTask::new(1), LINES);
+    task.source.commit("app", "orders", 4, "");
+    wait_for_translation(&task, "orders");
+    task.pause();
+    task.target.delete_topic("orders").unwrap();
+    task.target.create_topic("orders", 1, &[]).unwrap();
+    task.target.write("orders", "foreign", 0..2);
+
+    // A paused task reports no block, so only the finding prevents the cutover.
+    let (findings, report) = blocking_findings(&task, "--dry-run");
+    assert!(findings.get("replaced:orders").is_some(), "{report}");
+    for name in ["truncated:orders/0", "inexact:app"] {
+        assert!(findings.get(name).is_none(), "{report}");
+    }
+    assert_mentions(&report.to_string(), &["target topic orders", "--to orders=earliest"]);
+
+    task.resume();
+    task.wait_for_problem("deleted and recreated");
+    let (_, report) = blocking_findings(&task, "--dry-run --accept replaced:orders");
+    assert!(!report.to_string().contains("truncated:"), "{report}");
+}
+
 /// Returns the keys of the records about cutovers and groups that compaction would keep, without
 /// task IDs.
 fn stored_keys(target: &Broker) -> Vec<String> {
@@ -92,6 +116,7 @@ fn topic_is_copied_back_once_even_after_its_task_is_deleted() {
     task.source.commit("app", "clicks", 1, "");
     task.source.commit("moved", "orders", 1, "");
     task.run("cutover");
+    assert_eq!(task.query("topics")["incomplete"], Value::Null);
     // A later task needs no record about a group that has committed since, or about a deleted
     // topic.
     task.target.commit("moved", "orders", 3, "");

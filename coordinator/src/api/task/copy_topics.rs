@@ -26,22 +26,26 @@ pub(crate) async fn list(
     let state = leader.handle().state();
     let (task, object) = find_task(&state, &request.name)?;
     let copy = require_copy(task, &object)?;
-    let (shards, problems) = with_term(&leader, |term| {
+    let holds = state.topic_holds(task.name());
+    let (shards, problems, is_cut_over) = with_term(&leader, |term| {
         let now = clock::monotonic_now();
         let problems: Vec<_> = term.observed.topic_problems(task, now).cloned().collect();
-        (term.shard_topics(task, now), problems)
+        (term.shard_topics(task, now), problems, term.is_wholly_cut_over(task, holds))
     })?;
     let verdicts = state.verdicts(task.id()).into_iter().flat_map(CopyVerdicts::iter);
     let facts = TopicListFacts {
         rules: &copy.topics,
         shards: &shards,
         problems: &problems,
-        holds: state.topic_holds(task.name()),
+        holds,
         verdicts: verdicts.map(|(topic, verdict)| (topic.as_str(), verdict)).collect(),
     };
-    let obstacle = shards.iter().find_map(|shard| shard.obstacle.clone());
-
     let mut topics = facts.summaries();
+    // A complete cutover pauses the task, and its holds name every topic.
+    let is_complete = is_cut_over && topics.iter().all(|it| it.state == TopicCopyState::CutOver);
+    let obstacle =
+        if is_complete { None } else { shards.iter().find_map(|shard| shard.obstacle.clone()) };
+
     let is_detailed = !request.topic.is_empty();
     if is_detailed {
         let is_listed = topics.iter().any(|topic| topic.source == request.topic);

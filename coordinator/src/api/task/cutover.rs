@@ -67,6 +67,13 @@ pub(crate) async fn step(
     let in_copied_topics =
         differences.filter(|(topic, _)| holds.get(topic.as_str()) != Some(&TopicHold::CutOver));
     add_differences(&mut facts, in_copied_topics);
+    if !request.force {
+        // A blocked topic is an obstacle that cannot be accepted, and its finding would repeat it.
+        facts.findings.retain(|finding| {
+            let topic = finding.name.strip_prefix("replaced:");
+            !problems.iter().any(|it| it.blocked && Some(it.topic.as_str()) == topic)
+        });
+    }
     prepare_findings(&mut facts.findings, &request, task.name());
     let spec = state.resolve(task.spec()).map_err(|rejection| error::rejected(&rejection))?;
     let situation = CutoverSituation {
@@ -90,6 +97,9 @@ pub(crate) async fn step(
     }
     // Pause the task once a cutover of all its topics is complete.
     let is_last = stage == Stage::Done && request.topics.is_empty() && !request.dry_run;
+    if is_last && let Some(term) = leader.lock().as_mut() {
+        term.record_whole_cutover(task, facts.partitions.iter().map(|at| at.topic.clone()));
+    }
     if is_last && allowed_actions(settled_phase(task)).contains(&TaskAction::Pause) {
         let kind = CommandKind::SetDesired { task: id, action: TaskAction::Pause };
         propose(&leader, request_id(String::new())?, kind, &object).await?;

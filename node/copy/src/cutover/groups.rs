@@ -36,6 +36,8 @@ pub struct GroupChecks<'a> {
     pub task: &'a KafkaTask,
     /// The topics whose cutover is complete.
     pub cut_over: &'a BTreeSet<String>,
+    /// The topics whose target topic was deleted or recreated. Each has its own finding.
+    pub replaced: &'a BTreeSet<String>,
     /// All topics of the source.
     pub source_topics: &'a [String],
     /// All groups of the source.
@@ -83,10 +85,13 @@ impl GroupChecks<'_> {
                 self.moved(group, &moving),
                 self.uncopied(group),
             ]);
+            // No offset has a translation in a replaced topic, whose own finding gives the cause.
+            let mut mapped = moving.clone();
+            mapped.retain(|((topic, _), _)| !self.replaced.contains(topic));
             findings.extend([
                 missed(group, &moving),
                 self.skipped(group, &moving),
-                inexact(group, &moving),
+                inexact(group, &mapped),
             ]);
         }
         findings
@@ -471,6 +476,7 @@ mod tests {
         let checks = GroupChecks {
             task: &task,
             cut_over: &cut_over,
+            replaced: &BTreeSet::new(),
             source_topics: &[],
             groups: &[group],
             has_unread: &BTreeSet::new(),

@@ -100,9 +100,9 @@ impl TopicDifference {
                  target.onTopicChange: {setting}"
             ))
             .or(Remedy::apply(USE_ANOTHER_TOPIC)),
-            PinPolicy::Mirrored => copy_again(reason, topic, brokers),
+            PinPolicy::Mirrored => copy_again(topic, brokers),
         };
-        fault(topic, &self.to_string()).remedy(remedy)
+        policy.fault(topic, &self.to_string()).remedy(remedy)
     }
 }
 
@@ -137,10 +137,20 @@ impl PinPolicy {
                         "if you recreated the topic, set target.onTopicChange: accept",
                     ))
             }
-            Self::Mirrored => copy_again(reason, topic, brokers),
+            Self::Mirrored => copy_again(topic, brokers),
         };
         let message = "does not exist any more: it was deleted along with its records";
-        fault(topic, message).remedy(remedy)
+        self.fault(topic, message).remedy(remedy)
+    }
+
+    /// A copy also has a source topic, often of the same name, so its errors name the side.
+    fn fault(self, topic: &str, message: &str) -> Fault {
+        match self {
+            Self::Keyed(_) => fault(topic, message),
+            Self::Mirrored => {
+                Fault::new(FaultKind::TargetState, format!("target topic {topic}"), message)
+            }
+        }
     }
 }
 
@@ -149,14 +159,14 @@ const SLOT_RETAINS: &str = "The slot retains undelivered changes";
 const USE_ANOTHER_TOPIC: &str = "map the tables to another topic in `objects`";
 
 /// Returns the remedy for a changed or deleted target topic of a copy.
-fn copy_again(reason: &str, topic: &str, brokers: &str) -> Remedy {
+fn copy_again(topic: &str, brokers: &str) -> Remedy {
     if let Some(remedy) = service_topics::exclusion(topic) {
         return remedy;
     }
-    Remedy::from(format!(
-        "{reason}. To copy the topic again, delete the target topic (it may contain a partial \
-         copy), and rewind its source topic <topic>"
-    ))
+    Remedy::from(
+        "the copies in the old target topic are gone. To copy the topic again, delete the target \
+         topic (it may contain a partial copy), and rewind its source topic <topic>",
+    )
     .commands([
         delete_topic_command(brokers, topic),
         "tidewire task rewind <task> --to <topic>=earliest --yes".to_owned(),
@@ -340,7 +350,7 @@ mod tests {
             )
         };
         assert_eq!(follow(5).expect("grown")[0].partitions, 5);
-        assert!(follow(2).is_err());
+        assert_eq!(follow(2).expect_err("shrunk").object, "target topic orders");
     }
 
     #[test]

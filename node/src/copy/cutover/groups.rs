@@ -56,6 +56,8 @@ pub(super) struct GroupInspection<'a> {
     /// these topics on the target.
     pub(super) translate: BTreeSet<String>,
     pub(super) cut_over: BTreeSet<String>,
+    /// The topics whose target topic is known to be deleted or recreated.
+    pub(super) replaced: BTreeSet<String>,
 }
 
 impl GroupInspection<'_> {
@@ -135,6 +137,7 @@ impl GroupInspection<'_> {
         let checks = GroupChecks {
             task: spec,
             cut_over: &self.cut_over,
+            replaced: &self.replaced,
             source_topics,
             groups: &groups,
             has_unread: &has_unread,

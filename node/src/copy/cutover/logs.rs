@@ -1,25 +1,46 @@
 //! Finds the partitions in which a log has lost copied records. A paused task reports no blocks,
 //! and a running one may not have noticed the loss yet.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_copy::cutover::CutoverFinding;
 use tidewire_copy::{lost_copies, recorded_divergence};
-use tidewire_shared::Fault;
+use tidewire_kafka::topics::KafkaAdmin;
+use tidewire_shared::{Fault, FaultKind};
 
 use crate::copy::deletions::early_deletions;
 use crate::copy::groups::lookup::TranslationClusters;
-use crate::copy::inspection::{TopicPositions, copied_offset};
+use crate::copy::inspection::{PartitionPins, TopicPositions, copied_offset};
 use crate::copy::maps::PartitionMaps;
-use crate::copy::truncation::{remaining_maps, target_ends};
+use crate::copy::truncation::{remaining_maps, replaced_targets, target_ends};
+
+/// The source topics whose target topic was deleted or recreated, each with its finding.
+pub(super) type ReplacedTopics = BTreeMap<String, CutoverFinding>;
+
+/// Finds the replaced topics among those of `maps` that are not `cut_over` yet.
+pub(super) fn replaced_topics(
+    target: &KafkaAdmin,
+    pins: &PartitionPins,
+    maps: &PartitionMaps,
+    cut_over: &BTreeSet<String>,
+) -> Result<ReplacedTopics, Fault> {
+    let moving =
+        || pins.iter().filter(|(at, _)| maps.contains_key(*at) && !cut_over.contains(&at.0));
+    let faults = replaced_targets(target, &moving().map(|(_, pin)| pin).collect())?;
+    let findings = moving().filter_map(|((topic, _), pin)| {
+        Some((topic.clone(), CutoverFinding::replaced(topic, faults.get(&pin.name)?.clone())))
+    });
+    Ok(findings.collect())
+}
 
 /// Returns a finding for each partition that has lost copied records, in the topics that are not
-/// `cut_over` yet.
+/// `cut_over` yet. A `replaced` topic gets one finding instead of those about its target partitions.
 pub(super) fn findings(
     clusters: TranslationClusters<'_>,
     copied: &TopicPositions,
     maps: &PartitionMaps,
     cut_over: &BTreeSet<String>,
+    replaced: Result<ReplacedTopics, Fault>,
 ) -> Vec<CutoverFinding> {
     let mut findings = Vec::new();
     let mut undiverged = PartitionMaps::new();
@@ -28,15 +49,19 @@ pub(super) fn findings(
         if cut_over.contains(topic) {
             continue;
         }
+        let is_replaced = replaced.as_ref().is_ok_and(|replaced| replaced.contains_key(topic));
         match recorded_divergence(topic, *number, &partition.target_topic, &copied[topic]) {
+            Some(fault) if is_replaced && fault.kind == FaultKind::TargetHistory => {}
             Some(fault) => findings.push(CutoverFinding::truncated(topic, *number, fault)),
+            None if is_replaced => {}
             None => {
                 undiverged.insert(at.clone(), partition.clone());
             }
         }
     }
-    let checked = new_losses(clusters, copied, &undiverged).and_then(|losses| {
-        findings.extend(losses);
+    let checked = replaced.and_then(|replaced| {
+        findings.extend(replaced.into_values());
+        findings.extend(new_losses(clusters, copied, &undiverged)?);
         deletions(clusters, &undiverged)
     });
     match checked {

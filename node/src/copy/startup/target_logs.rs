@@ -1,5 +1,6 @@
 //! Verifies that the target partitions still have the records that a shard's position covers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidewire_copy::offset_map::{MapDetail, append, is_current};
@@ -11,7 +12,7 @@ use super::KafkaStartup;
 use crate::copy::clients::ClusterClient;
 use crate::copy::groups::lookup::TranslationClusters;
 use crate::copy::maps::{MapStore, MappedPartition, PartitionMaps};
-use crate::copy::truncation::{TargetOffsets, remaining_maps, target_ends};
+use crate::copy::truncation::{TargetOffsets, remaining_maps, replaced_targets, target_ends};
 use crate::runtime::blocking::blocking;
 
 /// How long to wait before checking an apparent truncation again. Before Kafka 2.2, a new leader
@@ -59,12 +60,19 @@ impl KafkaStartup<'_> {
         let task = self.task.clone();
         let cluster = self.cluster.clone();
         let id = self.task_id.clone();
+        let pins = self.target.pins.clone();
         blocking(move || {
             if cuts(&target.topics, &maps, &reused)?.is_empty() {
                 return Ok(PartitionMaps::new());
             }
             std::thread::sleep(CONFIRMATION_DELAY);
             let cuts = cuts(&target.topics, &maps, &reused)?;
+            // A topic may have been replaced since the startup checked its pin.
+            let shorter: BTreeSet<_> = cuts.keys().map(|at| &maps[at].target_topic).collect();
+            let pinned = pins.iter().filter(|pin| shorter.contains(&pin.name)).collect();
+            if let Some((_, fault)) = replaced_targets(&target.topics, &pinned)?.pop_first() {
+                return Err(fault);
+            }
             let store = MapStore::open(&task, &cluster, &id)?;
             store.load(&mut maps)?;
             let clusters = TranslationClusters { from: Some(&source), to: &target };

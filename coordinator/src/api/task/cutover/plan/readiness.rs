@@ -24,10 +24,11 @@ struct ObstaclesBySubject<'a> {
 }
 
 impl ObstaclesBySubject<'_> {
+    /// Lists the obstacles of the group's topics first, because they can cause the group's own.
     fn of(&self, group: &GroupActivity) -> Vec<Fault> {
         let own = self.of_groups.get(group.name.as_str()).into_iter().flatten();
         let of_topics = group.topics.iter().filter_map(|topic| self.of_topics.get(topic.as_str()));
-        own.chain(of_topics.take(TOPIC_OBSTACLES_MAX)).cloned().collect()
+        of_topics.take(TOPIC_OBSTACLES_MAX).chain(own).cloned().collect()
     }
 }
 
@@ -132,7 +133,7 @@ impl CutoverSituation<'_> {
             let acceptance = format!("accept {} in the cutover", finding.name.escape_debug());
             let remedy = fault.remedy.clone().or(acceptance);
             // All other findings of a survey are about groups.
-            if kind != "differs" {
+            if !matches!(kind, "differs" | "replaced") {
                 obstacles.of_groups.entry(subject).or_default().push(fault.remedy(remedy));
             } else if !self.is_cut_over(subject) {
                 obstacles.of_topics.entry(subject).or_insert_with(|| fault.remedy(remedy));

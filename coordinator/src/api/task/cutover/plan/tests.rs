@@ -285,6 +285,7 @@ fn group_is_blocked_exactly_if_the_cutover_is() {
         (surveyed(Some(CutOver)).with(behind), Blocked, true),
         (with_finding("missed:app"), Blocked, true),
         (with_finding("differs:orders"), Blocked, true),
+        (with_finding("replaced:orders"), Blocked, true),
         (surveyed(Some(CutOver)).with(|case| case.is_running = false), Ready, false),
         (surveyed(Some(CutOver)).with(on_target), Moved, false),
     ];
