@@ -101,7 +101,7 @@ pub fn describe_group(group: &Group) -> (&'static str, &'static str) {
         GroupState::Moved => ("moved", "at the offsets that it has committed there"),
         GroupState::Translated if group.is_share => ("translated", "at its start offsets"),
         GroupState::Translated => ("translated", "at its first unread record"),
-        GroupState::Outdated => ("outdated", "at its last translated offsets"),
+        GroupState::Outdated => ("outdated", "at its last translated offsets, if it has any"),
         GroupState::Untranslatable => ("untranslatable", "where it may miss or repeat records"),
         GroupState::NotSynchronized if group.is_share => {
             ("not_synchronized", "by share.auto.offset.reset")

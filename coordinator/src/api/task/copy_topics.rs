@@ -42,7 +42,8 @@ pub(crate) async fn list(
     };
     let mut topics = facts.summaries();
     // A complete cutover pauses the task, and its holds name every topic.
-    let is_complete = is_cut_over && topics.iter().all(|it| it.state == TopicCopyState::CutOver);
+    let is_complete =
+        is_cut_over && topics.iter().all(|topic| topic.state == TopicCopyState::CutOver);
     let obstacle =
         if is_complete { None } else { shards.iter().find_map(|shard| shard.obstacle.clone()) };
 

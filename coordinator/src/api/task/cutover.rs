@@ -71,7 +71,7 @@ pub(crate) async fn step(
         // A blocked topic is an obstacle that cannot be accepted, and its finding would repeat it.
         facts.findings.retain(|finding| {
             let topic = finding.name.strip_prefix("replaced:");
-            !problems.iter().any(|it| it.blocked && Some(it.topic.as_str()) == topic)
+            !problems.iter().any(|problem| problem.blocked && Some(problem.topic.as_str()) == topic)
         });
     }
     prepare_findings(&mut facts.findings, &request, task.name());
