@@ -99,7 +99,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     };
     let mut findings = groups.run(&mut facts);
     if is_survey {
-        // A target that cannot be checked is a finding of the cutover, and concerns no single group.
+        // A target that cannot be checked is a finding of the cutover, not of any group.
         findings.extend(replaced.into_iter().flat_map(BTreeMap::into_values));
         return Ok(CutoverFacts { findings: findings.into_iter().map(to_wire).collect(), ..facts });
     }

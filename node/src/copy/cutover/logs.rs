@@ -34,7 +34,8 @@ pub(super) fn replaced_topics(
 }
 
 /// Returns a finding for each partition that has lost copied records, in the topics that are not
-/// `cut_over` yet. A `replaced` topic gets one finding instead of those about its target partitions.
+/// `cut_over` yet. A `replaced` topic gets one finding instead of those about its target
+/// partitions.
 pub(super) fn findings(
     clusters: TranslationClusters<'_>,
     copied: &TopicPositions,
