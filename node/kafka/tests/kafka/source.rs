@@ -95,18 +95,23 @@ pub(crate) fn read_to_ends(
     slots: std::ops::Range<usize>,
 ) -> (Vec<OwnedRecord>, BTreeMap<usize, i64>) {
     let (mut records, mut ends) = (Vec::new(), BTreeMap::new());
-    wait_until("the ends of the partitions", || {
-        for item in consumer.next(POLL_TIMEOUT).expect("next").iter().flatten() {
-            match item {
-                FetchedItem::Record(record) => {
-                    ends.remove(&record.slot);
-                    records.push(OwnedRecord::of(&record));
+    // The timeout applies to each fetch, so that it does not limit the amount of data.
+    while !slots.clone().all(|slot| ends.contains_key(&slot)) {
+        wait_until("a record or the end of a partition", || {
+            let mut has_item = false;
+            for item in consumer.next(POLL_TIMEOUT).expect("next").iter().flatten() {
+                has_item = true;
+                match item {
+                    FetchedItem::Record(record) => {
+                        ends.remove(&record.slot);
+                        records.push(OwnedRecord::of(&record));
+                    }
+                    FetchedItem::EndOfPartition { slot, offset } => drop(ends.insert(slot, offset)),
                 }
-                FetchedItem::EndOfPartition { slot, offset } => drop(ends.insert(slot, offset)),
             }
-        }
-        slots.clone().all(|slot| ends.contains_key(&slot))
-    });
+            has_item
+        });
+    }
     (records, ends)
 }
 
