@@ -91,6 +91,11 @@ fn steps_for_a_blocked_topic_and_a_group_on_the_target_lead_to_a_cutover() -> Re
     until("`task groups` shows the cutover", || {
         task.run("groups").contains("needing attention; all topics are cut over")
     });
+    browser.click("Tidewire")?;
+    browser.wait_for("#tasks", "Cut over")?;
+    browser.until("no health for the finished task", || {
+        Ok(!browser.text("#tasks")?.contains("Health unknown"))
+    })?;
     let next = Reader::as_group(target, ("shipping", false), "orders", 1)?;
     assert_eq!(next[0].text(), "orders 3");
     Ok(())

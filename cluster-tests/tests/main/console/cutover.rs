@@ -75,7 +75,8 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     inspect(browser, "cutover-finished")?;
     browser.click("Tidewire")?;
     browser.wait_for("#tasks", "Cut over")?;
-    assert!(!browser.text("#tasks")?.contains("Health unknown"));
+    // The foreign record remains a problem after the cutover.
+    browser.wait_for("#tasks .first-problem", "orders")?;
     until("`task get` shows the cutover", || task.run("get").contains("progress: cut over"));
     open("records?topic=clicks")?;
     browser.wait_for(".record", "clicks 4")?;
