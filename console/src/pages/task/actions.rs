@@ -233,12 +233,17 @@ pub(crate) async fn recover(cx: Arc<RequestContext>) -> PageResult {
     confirmation.ask(effects)
 }
 
+/// Returns the confirmation of a release, whether or not the task catches up first.
+pub(super) fn release_confirmation<'a>(cx: &'a RequestContext, back: &str) -> Confirmation<'a> {
+    Confirmation::new(cx, "Release slot", back)
+        .with_question(format!("Release the slot of `{}`?", cx.name()))
+        .asking_for_name()
+}
+
 pub(crate) async fn release(cx: Arc<RequestContext>) -> PageResult {
     cx.require("ReleaseSlot")?;
     let page = TaskHeader::fetch(&cx).await?;
-    let confirmation = Confirmation::new(&cx, "Release slot", &page.url)
-        .with_question(format!("Release the slot of `{}`?", cx.name()))
-        .asking_for_name();
+    let confirmation = release_confirmation(&cx, &page.url);
     if confirmation.is_given() {
         cx.worker().call(&page.object(), page.request(), Admin::release_slot).await?;
         return recorded(&page.url);

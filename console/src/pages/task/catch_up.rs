@@ -10,9 +10,9 @@ use tidewire_client::{Admin, request_id};
 use tidewire_proto::admin::v1 as pb;
 
 use super::TaskHeader;
+use super::actions::release_confirmation;
 use crate::context::{PageResult, RequestContext, redirect};
 use crate::format::{FormatText, FormatTime};
-use crate::pages::confirm::Confirmation;
 
 /// How long one request waits for the task to catch up. Each request reads the end of the source
 /// again, so the wait ends once the task's delay is below this timeout.
@@ -36,9 +36,7 @@ pub(crate) async fn wait(cx: Arc<RequestContext>) -> PageResult {
 pub(crate) async fn release(cx: Arc<RequestContext>) -> PageResult {
     cx.require("CatchUpAndReleaseSlot")?;
     let page = TaskHeader::fetch(&cx).await?;
-    let confirmation = Confirmation::new(&cx, "Release slot", &page.url)
-        .with_question(format!("Release the slot of `{}`?", cx.name()))
-        .asking_for_name();
+    let confirmation = release_confirmation(&cx, &page.url);
     if !confirmation.is_given() {
         return confirmation.with_field("request", request_id()).ask([
             "The task delivers the changes that are committed so far, and pauses. Stop writes first, because later changes may not be delivered.",
