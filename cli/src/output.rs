@@ -38,7 +38,7 @@ use bytesize::ByteSize;
 use clap::ValueEnum;
 use serde::Serialize;
 use tidewire_client::CommandError;
-use tidewire_shared::Remedy;
+use tidewire_shared::{Period, Remedy};
 
 use self::table::TextTable;
 use crate::{logs, terminal};
@@ -155,10 +155,12 @@ fn size(bytes: u64) -> String {
     ByteSize(bytes).to_string().replace(' ', "")
 }
 
-/// Formats a duration as one word, in its two largest units.
+/// Formats a duration as one word, in its two largest units. Shows milliseconds only below 1 s.
 fn duration(ms: u64) -> String {
-    let duration = jiff::SignedDuration::from_millis(ms.try_into().unwrap_or(i64::MAX));
-    format!("{duration:#}").split(' ').take(2).collect()
+    match ms {
+        1..1_000 => format!("{ms}ms"),
+        _ => Period(ms).rounded(),
+    }
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {
@@ -181,4 +183,15 @@ fn why_and_do(message: &str, remedy: &Remedy) -> String {
         return format!("  why: {message}");
     }
     format!("  why: {message}\n{}", remedy.after_label("  do:  "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_show_milliseconds_only_below_a_second() {
+        let shown = [0, 12, 999, 1_000, 46_580, 60_250, 156_900, 3_725_000].map(duration);
+        assert_eq!(shown, ["0s", "12ms", "999ms", "1s", "46s", "1m", "2m36s", "1h2m"]);
+    }
 }

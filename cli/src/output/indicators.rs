@@ -76,7 +76,7 @@ mod tests {
         let cells: Vec<_> = line.split_whitespace().collect();
         assert_eq!(
             cells,
-            ["2026-01-01T00:00:00.000Z", "Synchronizing", "1s500ms", "2000", "3.0MiB", "7", "-"]
+            ["2026-01-01T00:00:00.000Z", "Synchronizing", "1s", "2000", "3.0MiB", "7", "-"]
         );
         let none = IndicatorsView::new("orders", pb::TaskIndicatorsResponse::default());
         assert_eq!(indicators_table(&none), "no metrics yet: the first minute is not complete");
