@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::membership::v1 as pb;
 
-use super::{TextTable, time};
+use super::{TextTable, or_dash, time};
 
 /// JSON view of `cluster certs`.
 #[derive(Debug, Serialize)]
@@ -65,7 +65,23 @@ impl From<pb::ListCertificatesResponse> for CertificatesView {
     }
 }
 
+impl CertificatesView {
+    /// Returns the time until which the member's certificates are revoked. The API does not say
+    /// when `certificate` was issued, so it may be a later one that is valid.
+    fn revoked_until(&self, certificate: &CertificateView) -> Option<&str> {
+        if certificate.shared {
+            return None;
+        }
+        let revocation = self.revocations.iter().find(|revocation| {
+            revocation.role == certificate.role && revocation.name == certificate.name
+        })?;
+        revocation.revoked_at.as_deref()
+    }
+}
+
 pub(crate) fn certificate_tables(view: &CertificatesView) -> String {
+    let has_revoked_member =
+        view.certificates.iter().any(|certificate| view.revoked_until(certificate).is_some());
     let certificates = TextTable::of(&view.certificates)
         .column("MEMBER", |certificate| format!("{} {}", certificate.role, certificate.name))
         .column("EXPIRES", |certificate| certificate.expires_at.as_deref().unwrap_or_default())
@@ -74,6 +90,9 @@ pub(crate) fn certificate_tables(view: &CertificatesView) -> String {
         })
         .column("RENEWAL", |certificate| &certificate.renewal)
         .column("SHARED", |certificate| if certificate.shared { "yes" } else { "no" })
+        .column_if(has_revoked_member, "REVOKED", |certificate| {
+            or_dash(view.revoked_until(certificate).map(|at| format!("if issued by {at}")))
+        })
         .render_or("no member has reported a certificate");
     let revocations = TextTable::of(&view.revocations)
         .column("REVOKED MEMBER", |revocation| format!("{} {}", revocation.role, revocation.name))
@@ -81,4 +100,33 @@ pub(crate) fn certificate_tables(view: &CertificatesView) -> String {
         .column("BY", |revocation| &revocation.by)
         .render_or("no revocations");
     format!("{certificates}\n\n{revocations}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_only_the_named_certificate_of_a_revoked_member() {
+        let is_marked = |role: &str, name: &str, shared: bool| {
+            let (role, name) = (role.to_owned(), name.to_owned());
+            let certificate = pb::Certificate { role, name, shared, ..pb::Certificate::default() };
+            let revocation = pb::Revocation {
+                role: "node".to_owned(),
+                name: "n1".to_owned(),
+                revoked_at_ms: 1_767_225_600_000,
+                by: "admin".to_owned(),
+            };
+            let view = CertificatesView::from(pb::ListCertificatesResponse {
+                certificates: vec![certificate],
+                revocations: vec![revocation],
+            });
+            // A narrow terminal wraps the cell, so look for one word of it.
+            certificate_tables(&view).contains("issued")
+        };
+        assert!(is_marked("node", "n1", false));
+        assert!(!is_marked("node", "n1", true));
+        assert!(!is_marked("node", "n2", false));
+        assert!(!is_marked("coordinator", "n1", false));
+    }
 }

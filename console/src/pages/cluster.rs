@@ -8,7 +8,7 @@ use tidewire_client::status::ParsedNode;
 use tidewire_client::{Admin, CommandError, Membership, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::membership::v1::{
-    ListCertificatesRequest, ListCertificatesResponse, RevokeMemberRequest,
+    Certificate, ListCertificatesRequest, ListCertificatesResponse, RevokeMemberRequest,
 };
 
 use super::confirm::Confirmation;
@@ -86,6 +86,20 @@ struct CertificatesPage<'a> {
     revocation_headings: Headings,
 }
 
+impl CertificatesPage<'_> {
+    /// Returns the time until which the member's certificates are revoked. The API does not say
+    /// when `certificate` was issued, so it may be a later one that is valid.
+    fn revoked_until(list: &ListCertificatesResponse, certificate: &Certificate) -> Option<i64> {
+        if certificate.shared {
+            return None;
+        }
+        let revocation = list.revocations.iter().find(|revocation| {
+            revocation.role == certificate.role && revocation.name == certificate.name
+        })?;
+        Some(revocation.revoked_at_ms)
+    }
+}
+
 pub(crate) async fn certificates(cx: Arc<RequestContext>) -> PageResult {
     let request = ListCertificatesRequest {};
     let mut list = cx.reader().call("certificates", request, Membership::list_certificates).await?;
@@ -125,4 +139,32 @@ pub(crate) async fn revoke(cx: Arc<RequestContext>) -> PageResult {
     let request = RevokeMemberRequest { request_id: request_id(), role, name };
     cx.worker().call(&object, request, Membership::revoke_member).await?;
     redirect("/certificates?done=member-revoked")
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_proto::membership::v1::Revocation;
+
+    use super::*;
+
+    #[test]
+    fn marks_only_the_named_certificate_of_a_revoked_member() {
+        let revocation = Revocation {
+            role: "node".to_owned(),
+            name: "n1".to_owned(),
+            revoked_at_ms: 5,
+            by: "admin".to_owned(),
+        };
+        let list =
+            ListCertificatesResponse { certificates: Vec::new(), revocations: vec![revocation] };
+        let revoked_until = |role: &str, name: &str, shared: bool| {
+            let (role, name) = (role.to_owned(), name.to_owned());
+            let certificate = Certificate { role, name, shared, ..Certificate::default() };
+            CertificatesPage::revoked_until(&list, &certificate)
+        };
+        assert_eq!(revoked_until("node", "n1", false), Some(5));
+        assert_eq!(revoked_until("node", "n1", true), None);
+        assert_eq!(revoked_until("node", "n2", false), None);
+        assert_eq!(revoked_until("coordinator", "n1", false), None);
+    }
 }
