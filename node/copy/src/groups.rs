@@ -301,7 +301,8 @@ pub enum GroupMembership {
     Empty,
     /// It has members.
     Active,
-    /// It is of a type that the client cannot describe, such as a streams group.
+    /// It is of a type that the client cannot describe, such as a streams group, or a broker
+    /// before 2.6 has refused to describe it.
     Unknown,
 }
 

@@ -97,21 +97,21 @@ impl GroupChecks<'_> {
         findings
     }
 
-    /// Reports a group whose type the client cannot describe, if its topics are unknown or it has
-    /// unread records.
+    /// Reports a group that the client cannot describe, if its topics are unknown or it has unread
+    /// records.
     fn unsupported(&self, group: &ConsumerGroup) -> Option<CutoverFinding> {
         let (message, remedy) = if group.on_source != GroupMembership::Unknown {
             return None;
         } else if group.partitions.is_empty() && group.other_topics.is_empty() {
             (
-                "is a streams group without offsets, or a share group that cannot be read with this login, so its topics are unknown",
+                "is a streams group without offsets, or another group that cannot be read with this login, so its topics are unknown",
                 "if the group reads these topics, let it finish them on the source, and set \
                  its start offsets on the target"
                     .into(),
             )
         } else if self.has_unread.contains(group.name.as_str()) {
             (
-                "is a streams group with unread records, and whether it has stopped cannot be determined",
+                "has unread records, and is a streams group or another group that cannot be described, so whether it has stopped is unknown",
                 Remedy::from("let it read to the end").or(Remedy::run(
                     "check that it has no members",
                     format!(

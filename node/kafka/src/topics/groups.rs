@@ -18,6 +18,10 @@ use crate::side::ClusterSide;
 /// The time limit of a request's first attempt. It doubles with each further attempt.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The state of each group in the classic protocol. It is `Unreported` if the broker has refused to
+/// describe the group.
+type GroupStates = BTreeMap<String, ClassicGroupState>;
+
 /// A consumer group's committed offset for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupOffset {
@@ -42,7 +46,8 @@ impl KafkaAdmin {
     }
 
     /// Lists the consumer groups with their membership. The listing of a broker before 2.6 has no
-    /// states, so its groups are also described.
+    /// states, so its groups are also described. A group whose description is refused is then
+    /// [`GroupMembership::Unknown`].
     ///
     /// # Errors
     ///
@@ -51,25 +56,7 @@ impl KafkaAdmin {
         &self,
         timeout: Duration,
     ) -> Result<BTreeMap<String, GroupMembership>, Fault> {
-        let listed = self.client.groups(timeout).map_err(|error| self.fault(&error))?;
-        let mut described = BTreeMap::new();
-        if listed.iter().any(|(_, membership)| membership.is_none()) {
-            let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
-            for (name, group) in states {
-                if let Ok(group) = group {
-                    described.insert(name, group.state);
-                }
-            }
-        }
-
-        let groups = listed.into_iter().map(|(name, membership)| {
-            let membership = membership.unwrap_or_else(|| match described.get(&name) {
-                Some(ClassicGroupState::Active) => GroupMembership::Active,
-                _ => GroupMembership::Empty,
-            });
-            (name, membership)
-        });
-        Ok(groups.collect())
+        self.list_consumer_groups(GroupStates::new(), timeout)
     }
 
     /// Like [`Self::group_membership`], with streams groups and share groups. Describes every
@@ -82,18 +69,45 @@ impl KafkaAdmin {
         &self,
         timeout: Duration,
     ) -> Result<BTreeMap<String, GroupMembership>, Fault> {
-        let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
+        let states = self.describe_groups(timeout)?;
         // The classic protocol cannot describe groups of newer protocols, or groups on which the
         // user lacks Describe.
-        let others = states.into_iter().filter(|(_, group)| {
-            matches!(
-                group.as_ref().map(|group| group.state),
-                Ok(ClassicGroupState::Dead | ClassicGroupState::Unreported) | Err(_)
-            )
-        });
-        let others = others.map(|(name, _)| (name, GroupMembership::Unknown));
+        let mut groups: BTreeMap<_, _> = states
+            .iter()
+            .filter(|(_, state)| {
+                matches!(state, ClassicGroupState::Dead | ClassicGroupState::Unreported)
+            })
+            .map(|(name, _)| (name.clone(), GroupMembership::Unknown))
+            .collect();
         // The later entries win, so a consumer group gets its actual membership.
-        Ok(others.chain(self.group_membership(timeout)?).collect())
+        groups.extend(self.list_consumer_groups(states, timeout)?);
+        Ok(groups)
+    }
+
+    /// Lists the consumer groups. Describes the groups only if one has a state neither in the
+    /// listing nor in `states`.
+    fn list_consumer_groups(
+        &self,
+        mut states: GroupStates,
+        timeout: Duration,
+    ) -> Result<BTreeMap<String, GroupMembership>, Fault> {
+        let listed = self.client.groups(timeout).map_err(|error| self.fault(&error))?;
+        if listed.iter().any(|(name, known)| known.is_none() && !states.contains_key(name)) {
+            states = self.describe_groups(timeout)?;
+        }
+        let groups = listed.into_iter().map(|(name, known)| {
+            let membership = known.unwrap_or_else(|| described_membership(&states, &name));
+            (name, membership)
+        });
+        Ok(groups.collect())
+    }
+
+    fn describe_groups(&self, timeout: Duration) -> Result<GroupStates, Fault> {
+        let groups = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
+        let states = groups.into_iter().map(|(name, described)| {
+            (name, described.map_or(ClassicGroupState::Unreported, |group| group.state))
+        });
+        Ok(states.collect())
     }
 
     /// Whether a classic group of any protocol type, such as that of Kafka Connect's workers, has
@@ -346,6 +360,15 @@ impl KafkaAdmin {
     }
 }
 
+/// Returns the membership of a classic consumer group according to its description.
+fn described_membership(states: &GroupStates, group: &str) -> GroupMembership {
+    match states.get(group) {
+        Some(ClassicGroupState::Active) => GroupMembership::Active,
+        Some(ClassicGroupState::Empty | ClassicGroupState::Dead) => GroupMembership::Empty,
+        Some(ClassicGroupState::Unreported) | None => GroupMembership::Unknown,
+    }
+}
+
 /// Returns the offset of one partition in a response, or `None` if the group has committed none.
 fn committed_offset(entry: PartitionListEntry<'_>) -> Result<Option<GroupOffset>, KafkaError> {
     if let Some(error) = entry.error() {
@@ -374,4 +397,23 @@ fn partition_list(group: &str, offsets: &[GroupOffset]) -> Result<PartitionList,
             .map_err(|error| error.fault(object.as_str()))?;
     }
     Ok(list)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_without_a_description_is_not_called_empty() {
+        for (state, expected) in [
+            (ClassicGroupState::Active, GroupMembership::Active),
+            (ClassicGroupState::Empty, GroupMembership::Empty),
+            (ClassicGroupState::Dead, GroupMembership::Empty),
+            (ClassicGroupState::Unreported, GroupMembership::Unknown),
+        ] {
+            let states = GroupStates::from([("billing".to_owned(), state)]);
+            assert_eq!(described_membership(&states, "billing"), expected, "{state:?}");
+        }
+        assert_eq!(described_membership(&GroupStates::new(), "billing"), GroupMembership::Unknown);
+    }
 }

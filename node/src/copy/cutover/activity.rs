@@ -50,6 +50,8 @@ impl GroupInspection<'_> {
 
             let is_on_source = group.on_source == GroupMembership::Active;
             let is_on_target = group.on_target == GroupMembership::Active;
+            let is_known_on_target = is_on_target
+                || (!is_of_unknown_type && group.on_target != GroupMembership::Unknown);
             let on_source = group.partitions.values().filter(|commits| commits.source.is_some());
             let has_all_offsets = without_position.is_empty();
             activities.push(GroupActivity {
@@ -59,7 +61,7 @@ impl GroupInspection<'_> {
                 source_offset_count: (on_source.count() + without_position.len()) as u64,
                 is_active_on_source: (self.has_source && !is_of_unknown_type)
                     .then_some(is_on_source),
-                is_active_on_target: (is_on_target || !is_of_unknown_type).then_some(is_on_target),
+                is_active_on_target: is_known_on_target.then_some(is_on_target),
                 source_lag: if has_all_offsets { group.source_lag(&source_ends) } else { None },
                 target_lag: if has_all_offsets { group.target_lag(&target_ends) } else { None },
                 translated_at_ms: offsets.translated_at(&group.name).map(WallTime::as_millis),
