@@ -85,7 +85,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
         save_maps(&task, &maps, &copied, &translate)?;
     }
     let clients = ClientChecks::new(&task, layout.as_ref(), &cut_over)?;
-    let replaced = logs::replaced_topics(&task.target.topics, &pins, &maps, &cut_over);
+    let replaced = logs::replaced_topics(&task, &pins, &maps, &cut_over);
     let groups = GroupInspection {
         task: &task,
         maps: &maps,

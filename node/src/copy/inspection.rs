@@ -17,6 +17,7 @@ use tidewire_shared::{
 use super::clients::{ClusterClient, source_settings};
 use super::maps::{MapStore, PartitionMaps, ResumedPartition, TaskMaps, open_maps};
 use super::positions::latest_positions;
+use super::truncation::replaced_targets;
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::runtime::work_order::{first_shard, invalid, parse};
 
@@ -101,6 +102,22 @@ impl InspectedTask {
             }
         }
         Ok((copied, pins))
+    }
+
+    /// Returns an error for each source partition that `includes` accepts and whose target topic
+    /// was deleted or recreated. Its map describes the old topic, so it translates no offset.
+    pub(super) fn replaced_copies(
+        &self,
+        pins: &PartitionPins,
+        includes: impl Fn(&PartitionKey) -> bool,
+    ) -> Result<BTreeMap<PartitionKey, Fault>, Fault> {
+        let included: Vec<_> = pins.iter().filter(|(at, _)| includes(at)).collect();
+        let distinct: BTreeSet<&TopicPin> = included.iter().map(|(_, pin)| *pin).collect();
+        let faults = replaced_targets(&self.target.topics, &distinct)?;
+        let replaced = included
+            .into_iter()
+            .filter_map(|(at, pin)| Some((at.clone(), faults.get(&pin.name)?.clone())));
+        Ok(replaced.collect())
     }
 
     pub(super) fn store(&self) -> Result<&MapStore, Fault> {

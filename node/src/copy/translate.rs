@@ -13,7 +13,7 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, RetryClass};
 use super::clients::{ClusterClient, CurrentTopics, unless_refused};
 use super::groups::lookup::{OffsetLookup, TranslationClusters};
 use super::groups::{READ_TIMEOUT, REQUEST_TIMEOUT};
-use super::inspection::{InspectedTask, PROBE_TIMEOUT, TopicPositions};
+use super::inspection::{InspectedTask, PROBE_TIMEOUT, PartitionPins, TopicPositions};
 use super::maps::{MappedPartition, PartitionMaps};
 
 /// A translated offset, with the reason if the translation is not exact.
@@ -27,7 +27,7 @@ pub(crate) fn run(
     let task = InspectedTask::new(cluster, order.task)?;
     let request = order.request.unwrap_or_default();
     let named = request.offsets.iter().map(|offset| offset.topic.as_str()).collect();
-    let copied = task.copied()?;
+    let (copied, pins) = task.copied_with_pins()?;
     let maps = maps(&task, &copied, &named, request.reverse)?;
     let clusters = if request.reverse {
         TranslationClusters { from: Some(&task.target), to: &task.source }
@@ -51,6 +51,7 @@ pub(crate) fn run(
         clusters.fetch_bounds(&mut lookups)?;
         let source = clusters.from.is_some().then_some(&task.source);
         refuse_other_logs(source, &copied, request.reverse, &mut lookups)?;
+        refuse_replaced_copies(&task, &pins, request.reverse, &mut lookups)?;
         let mut compacted =
             compacted_topics(clusters.to, lookups.iter().map(|lookup| lookup.to_topic))?;
         if let Some(from) = clusters.from {
@@ -127,6 +128,28 @@ fn refuse_other_logs(
             .or_else(|| current.as_ref()?.fault(topic))
             .or_else(|| recorded_divergence(topic, lookup.partition(), copy, known));
         if let Some(fault) = fault {
+            lookup.results = Err(fault);
+        }
+    }
+    Ok(())
+}
+
+/// Fails the remaining lookups in partitions whose target topic was recreated.
+fn refuse_replaced_copies(
+    task: &InspectedTask,
+    pins: &PartitionPins,
+    reverse: bool,
+    lookups: &mut [OffsetLookup<'_, Assessment>],
+) -> Result<(), Fault> {
+    let mut remaining = BTreeMap::new();
+    for lookup in lookups.iter_mut().filter(|lookup| lookup.results.is_ok()) {
+        let (topic, _) = source_and_target_topics(lookup, reverse);
+        let at: PartitionKey = (topic, lookup.partition());
+        remaining.insert(at, lookup);
+    }
+    let mut replaced = task.replaced_copies(pins, |at| remaining.contains_key(at))?;
+    for (at, lookup) in remaining {
+        if let Some(fault) = replaced.remove(&at) {
             lookup.results = Err(fault);
         }
     }

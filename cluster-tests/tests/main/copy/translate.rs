@@ -92,9 +92,17 @@ fn reader_with_offsets_in_a_file_moves_to_the_target_and_back() -> Result<()> {
     );
     cluster.exits("task translate mirror orders:0", 2, &["TOPIC:PARTITION:OFFSET"]);
 
+    // The offset maps describe the old target topic.
+    target.delete_topic("dr.orders")?;
+    target.create_topic("dr.orders", 2, &[])?;
+    for offset in ["orders:0:0", "dr.orders:0:0 --reverse"] {
+        let output = cluster.exits(&format!("task translate mirror {offset} -o json"), 4, &[]);
+        assert_mentions(&output.stdout, &["unknown", "target topic dr.orders", "recreated"]);
+    }
+
     source.delete_topic("orders")?;
     source.create_topic("orders", 2, &[])?;
     let output = cluster.exits("task translate mirror orders:0:0", 4, &[]);
-    assert_mentions(&output.stdout, &["recreated"]);
+    assert_mentions(&output.stdout, &["source", "recreated"]);
     Ok(())
 }

@@ -5,31 +5,29 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_copy::cutover::CutoverFinding;
 use tidewire_copy::{lost_copies, recorded_divergence};
-use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::copy::deletions::early_deletions;
 use crate::copy::groups::lookup::TranslationClusters;
-use crate::copy::inspection::{PartitionPins, TopicPositions, copied_offset};
+use crate::copy::inspection::{InspectedTask, PartitionPins, TopicPositions, copied_offset};
 use crate::copy::maps::PartitionMaps;
-use crate::copy::truncation::{remaining_maps, replaced_targets, target_ends};
+use crate::copy::truncation::{remaining_maps, target_ends};
 
 /// The source topics whose target topic was deleted or recreated, each with its finding.
 pub(super) type ReplacedTopics = BTreeMap<String, CutoverFinding>;
 
 /// Finds the replaced topics among those of `maps` that are not `cut_over` yet.
 pub(super) fn replaced_topics(
-    target: &KafkaAdmin,
+    task: &InspectedTask,
     pins: &PartitionPins,
     maps: &PartitionMaps,
     cut_over: &BTreeSet<String>,
 ) -> Result<ReplacedTopics, Fault> {
-    let moving =
-        || pins.iter().filter(|(at, _)| maps.contains_key(*at) && !cut_over.contains(&at.0));
-    let faults = replaced_targets(target, &moving().map(|(_, pin)| pin).collect())?;
-    let findings = moving().filter_map(|((topic, _), pin)| {
-        Some((topic.clone(), CutoverFinding::replaced(topic, faults.get(&pin.name)?.clone())))
-    });
+    let faults =
+        task.replaced_copies(pins, |at| maps.contains_key(at) && !cut_over.contains(&at.0))?;
+    let findings = faults
+        .into_iter()
+        .map(|((topic, _), fault)| (topic.clone(), CutoverFinding::replaced(&topic, fault)));
     Ok(findings.collect())
 }
 

@@ -87,8 +87,15 @@ fn round(forward: &InspectedTask, reverse: &KafkaTask) -> Result<Vec<String>, Fa
         .any(|offsets| offsets.consumed().is_some())
     {
         // Read the maps again, because they must be newer than the groups' offsets.
-        let maps = forward.maps(&forward.copied()?, |topic| !is_copied_back(topic))?;
+        let (latest, pins) = forward.copied_with_pins()?;
+        let maps = forward.maps(&latest, |topic| !is_copied_back(topic))?;
         translations = translate(forward, &groups, &maps.partitions)?;
+        let replaced =
+            forward.replaced_copies(&pins, |at| matches!(translations.get(at), Some(Ok(_))))?;
+        for ((topic, number), fault) in replaced {
+            let remedy = fault.remedy.of_topic(&topic);
+            translations.insert((topic, number), Err(fault.remedy(remedy)));
+        }
     }
 
     let results = groups.iter_mut().map(|group| return_group(&origin, group, &translations));
