@@ -100,12 +100,13 @@ impl PrecheckFinding {
     }
 
     /// Returns the finding as a problem of a running task, or `None` if the check has passed.
+    /// The problem gives `found` as the cause, so `message` must state its consequence.
     pub fn into_problem(self, kind: ProblemKind, object: &str) -> Option<Problem> {
         if self.result == CheckResult::Pass {
             return None;
         }
 
-        let message = format!("{} (found: {})", self.message, self.found.replace('\n', "; "));
+        let message = format!("{}, so {}", self.found.replace('\n', "; "), self.message);
         let fault = Fault::new(FaultKind::SourceState, object, message).remedy(self.remedy);
         Some(Problem::new(kind, fault))
     }
@@ -169,6 +170,17 @@ mod tests {
         let twice: Vec<_> = many.iter().chain(&many).map(Remedy::from).collect();
         let steps = "1. t0\n2. t1\n3. t2\n4. t3\n5. t4\n6. run the precheck again to see 17 more";
         assert_eq!(combined(&twice).text(), steps);
+    }
+
+    #[test]
+    fn problem_states_the_cause_before_its_consequence() {
+        let found = lines(&["a is not selected".to_owned(), "b is unlogged".to_owned()]);
+        let finding = PrecheckFinding::warn(found, "changes are not delivered", "select them");
+        let problem = finding.into_problem(ProblemKind::LeftOut, "tables").expect("a problem");
+        assert_eq!(
+            problem.message,
+            "a is not selected; b is unlogged, so changes are not delivered"
+        );
     }
 
     #[test]
