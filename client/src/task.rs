@@ -1,21 +1,17 @@
 //! Values derived from a task's status.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, each};
 use tidewire_proto::position::v1::Backlog;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::{
-    ByteSize, Counters, Phase, SourceFailover, TableReport, TopicHold, TopicProblem, TopicVerdict,
+    ByteSize, Counters, Phase, SourceFailover, TableReport, TopicProblem, TopicVerdict,
 };
 
 use crate::status::{ParsedTask, ReportedTaskKind};
 use crate::{Admin, AdminClient, CommandError};
-
-/// How long output waits for the source of a cut-over task, which may have been shut down.
-const CUT_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns whether the task copies Kafka topics.
 #[must_use]
@@ -87,28 +83,6 @@ pub async fn undelivered_changes(client: &AdminClient, name: &str) -> Option<Str
         Err(failure) => format!("an unknown number of changes ({})", failure.message),
     };
     Some(format!("releasing the slot discards {changes}"))
-}
-
-/// Returns whether every topic that a task selects is cut over. A paused task reports no topics, so
-/// the source is asked. `task` must come from `GetTask`, because a list omits the held topics.
-///
-/// # Errors
-/// If the source cannot be read.
-pub async fn is_cut_over(client: &AdminClient, task: &pb::Task) -> Result<bool, CommandError> {
-    let is_topic_cut_over = |topic: &str| task.hold(topic) == Some(TopicHold::CutOver);
-    if !task.held_topics.keys().any(|topic| is_topic_cut_over(topic)) {
-        return Ok(false);
-    }
-    let request = pb::GetTaskRequest { name: task.name.clone() };
-    let end = client.call("task", request, Admin::get_source_end).await?;
-    // The response omits most partitions that are cut over, so it may be empty.
-    Ok(end.partitions.iter().all(|partition| is_topic_cut_over(&partition.topic)))
-}
-
-/// Returns whether [`is_cut_over`] is confirmed within a few seconds.
-pub async fn is_known_to_be_cut_over(client: &AdminClient, task: &pb::Task) -> bool {
-    let client = client.with_timeout(CUT_OVER_TIMEOUT);
-    matches!(Box::pin(is_cut_over(&client, task)).await, Ok(true))
 }
 
 /// Returns a task's totals. A leader of release 0.1.0 has only the counters of the current owners.

@@ -1,7 +1,7 @@
 //! What a handler receives, and how it renders a page or an error.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use askama::Template;
 use axum::http::{HeaderMap, StatusCode, Uri};
@@ -10,7 +10,6 @@ use tidewire_client::{AdminClient, CommandError, ExitStatus};
 use tidewire_proto::caller::v1::Caller;
 
 use crate::format::FormatText;
-use crate::lru::Lru;
 use crate::params::Params;
 use crate::remedy::RenderRemedy;
 use crate::samples::TaskSamples;
@@ -43,8 +42,6 @@ pub(crate) type PageResult = Result<Response, CommandError>;
 pub(crate) struct App {
     pub(crate) sessions: Sessions,
     pub(crate) samples: TaskSamples,
-    /// Recent results of `ReportedTask::is_cut_over`, with their times.
-    pub(crate) cutovers: Lru<(Instant, bool), 100>,
 }
 
 /// One request, with its user.

@@ -77,11 +77,7 @@ impl Console {
             ));
         }
         hosts.push(listen);
-        let app = App {
-            cutovers: Default::default(),
-            sessions: Sessions::new(client, address.port()),
-            samples: <_>::default(),
-        };
+        let app = App { sessions: Sessions::new(client, address.port()), samples: <_>::default() };
         let routes = routes::router(app, AllowedHosts::new(&hosts));
         Ok(Self { socket, address, tls: tls.map(Arc::new), routes })
     }

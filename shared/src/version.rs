@@ -149,6 +149,8 @@ impl Feature {
     pub const COPY_GROUPS: Self = Self { version: 7, name: "`tidewire task groups`" };
     /// Storing the position of a shard with many tables or partitions in several records.
     pub const SPLIT_POSITIONS: Self = Self { version: 7, name: "storing positions in parts" };
+    /// The command that records the cutover of a whole copy.
+    pub const RECORD_CUTOVER: Self = Self { version: 7, name: "recording a complete cutover" };
 }
 
 impl fmt::Display for Feature {

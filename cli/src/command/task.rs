@@ -17,8 +17,6 @@ mod verify;
 use std::path::Path;
 use std::time::Duration;
 
-use tidewire_client::status::ParsedTask;
-use tidewire_client::task::is_known_to_be_cut_over;
 use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_document::ExplainedDocument;
 use tidewire_document::edit::EditableDocument;
@@ -250,7 +248,7 @@ async fn describe(
     let spec: TaskSpec = required("spec", task.spec.clone())?;
     let document = ExplainedDocument::new(&spec).yaml();
     let document = document.map_err(|error| CommandError::failed(object_name(name), error))?;
-    let view = view_with_cutover(client, task, format).await?;
+    let view = TaskView::try_from(task)?;
     let history = history(client, name).await?;
     print(format, &view, |wide| {
         let parts = [
@@ -392,28 +390,7 @@ async fn get(
     name: &TaskName,
     format: OutputFormat,
 ) -> Result<(), CommandError> {
-    let task = wait::get(client, name).await?;
-    let view = view_with_cutover(client, task, format).await?;
-    print(format, &view, |wide| task_table(&view, wide))
-}
-
-async fn view_with_cutover(
-    client: &AdminClient,
-    task: pb::Task,
-    format: OutputFormat,
-) -> Result<TaskView, CommandError> {
-    let is_cut_over = shows_as_cut_over(client, &task, format).await;
-    let mut view = TaskView::try_from(task)?;
-    view.is_cut_over = is_cut_over;
-    Ok(view)
-}
-
-/// Whether the output says that all topics are cut over. Finding out queries the source, so it is
-/// only done for text output about a paused task.
-async fn shows_as_cut_over(client: &AdminClient, task: &pb::Task, format: OutputFormat) -> bool {
-    matches!(format, OutputFormat::Table | OutputFormat::Wide)
-        && task.is(Phase::Paused)
-        && is_known_to_be_cut_over(client, task).await
+    show(wait::get(client, name).await?, format)
 }
 
 fn object_name(name: &TaskName) -> String {

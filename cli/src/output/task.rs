@@ -50,7 +50,7 @@ pub(crate) struct TaskView {
     lag: Option<u64>,
     /// Whether all topics are known to be cut over.
     #[serde(skip)]
-    pub(crate) is_cut_over: bool,
+    is_cut_over: bool,
     phase: String,
     health: String,
     desired: String,
@@ -243,7 +243,7 @@ impl TryFrom<pb::Task> for TaskView {
             source: spec.as_ref().map(TaskSpec::describe_source),
             target: spec.as_ref().map(TaskSpec::describe_target),
             lag: task.lag,
-            is_cut_over: false,
+            is_cut_over: task.is_cut_over,
             delay_ms: delay_ms(&task),
             wal_retained_bytes: retained,
             wal: WalView::new(&budget, retained, task.wal_stale),
@@ -353,7 +353,9 @@ fn task_rows(
 ) -> String {
     let table = TextTable::of(tasks)
         .column("NAME", |task| &task.name)
-        .column("PHASE", |task| &task.phase)
+        .column("PHASE", |task| {
+            format!("{}{}", task.phase, if task.is_cut_over { " (cut over)" } else { "" })
+        })
         .column("NODE", |task| {
             joined(task.shards.iter().flat_map(|shard| &shard.node).collect::<BTreeSet<_>>())
         })

@@ -98,15 +98,12 @@ struct TaskHeader<'a> {
     task: ReportedTask,
     /// The path of the task's page.
     url: String,
-    /// Whether all topics are known to be cut over.
-    is_cut_over: bool,
 }
 
 impl<'a> TaskHeader<'a> {
     async fn fetch(cx: &'a RequestContext) -> Result<Self, CommandError> {
         let task = ReportedTask::fetch(cx, &cx.name()).await?;
-        let is_cut_over = task.is_cut_over(cx);
-        Ok(Self { cx, is_cut_over, url: format!("/tasks/{}", task.name), task })
+        Ok(Self { cx, url: format!("/tasks/{}", task.name), task })
     }
 
     /// Whether the user's role permits an action.

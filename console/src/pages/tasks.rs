@@ -1,11 +1,9 @@
 //! The start page, which lists all tasks with those that need attention first.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::node::is_absent;
-use tidewire_client::status::ParsedTask;
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1::Fault;
@@ -24,8 +22,6 @@ use crate::sorting::{Headings, SortableColumns};
 struct List<'a> {
     cx: &'a RequestContext,
     tasks: Paged<ReportedTask>,
-    /// The names of the tasks on this page whose topics are all cut over.
-    cut_over: BTreeSet<String>,
     headings: Headings,
     /// The number of tasks. Like the next three fields, it ignores the filters.
     total: usize,
@@ -42,12 +38,6 @@ struct List<'a> {
     dead_nodes: Vec<String>,
     /// The ID and the title of each unfinished wizard draft.
     drafts: Vec<(String, String)>,
-}
-
-impl List<'_> {
-    fn is_cut_over(&self, name: &str) -> bool {
-        self.cut_over.contains(name)
-    }
 }
 
 pub(super) async fn fetch(cx: &RequestContext) -> Result<pb::ListTasksResponse, CommandError> {
@@ -84,11 +74,9 @@ pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
         .headings();
 
     let tasks = Paged::new(selected, cx.params.number("page"));
-    let cut_over = cut_over_names(&cx, &tasks.items).await;
     let page = List {
         cx: &cx,
         tasks,
-        cut_over,
         headings,
         total,
         synchronizing,
@@ -106,21 +94,6 @@ pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
         drafts: wizard::unfinished(&cx),
     };
     cx.render("Tasks", &page)
-}
-
-/// Returns the names of the paused copies that are known to be cut over. A list of tasks omits the
-/// held topics, so each of those copies is fetched. One that was deleted meanwhile is skipped.
-async fn cut_over_names(cx: &RequestContext, tasks: &[ReportedTask]) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for listed in tasks {
-        if listed.is_copy()
-            && listed.is(Phase::Paused)
-            && ReportedTask::fetch(cx, &listed.name).await.is_ok_and(|task| task.is_cut_over(cx))
-        {
-            names.insert(listed.name.clone());
-        }
-    }
-    names
 }
 
 /// Returns the tasks that match the request's search words and filters.

@@ -149,6 +149,9 @@ fn dispatch(state: &mut ClusterState, command: &RaftCommand) -> ApplyResult {
         CommandKind::HoldTopics { task, topics, hold, .. } => {
             topic_holds::apply(state, task, topics, *hold, at_ms)
         }
+        CommandKind::RecordCutover { task, revision, topics } => {
+            Ok(topic_holds::record_cutover(state, task, *revision, topics))
+        }
         CommandKind::RevokeMember { member, issued_until_ms } => {
             revocation::apply(state, member, *issued_until_ms, &command.by)
         }

@@ -175,6 +175,7 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
             is_held: status.is_held,
         }),
         held_topics: HashMap::new(),
+        is_cut_over: state.is_cut_over(task),
         topic_verdicts: HashMap::new(),
         immutable_keys: Vec::new(),
         shards,

@@ -1,6 +1,6 @@
 //! What the leader keeps for the lists of a copy's topics and consumer groups.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidewire_coordinator_core::leader::copy_topics::{ShardTopicFacts, TopicRates};
@@ -10,7 +10,6 @@ use tidewire_proto::copy::v1::ListCopyGroupsResponse;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
 use tidewire_shared::{
     Epoch, Fault, FaultKind, MonotonicTime, NodeName, PartitionProgress, Remedy, ShardId, TaskId,
-    TopicHold,
 };
 
 use super::LeaderTerm;
@@ -21,16 +20,6 @@ pub(super) struct CopyViewMemory {
     /// The rates of the copy shards in each node's last heartbeat.
     rates: BTreeMap<NodeName, BTreeMap<ShardId, TopicRates>>,
     surveys: BTreeMap<TaskId, Arc<GroupSurveys>>,
-    /// The cutovers of whole tasks, until a task reports another topic. The stored holds cannot
-    /// show this, because a pattern may select further topics.
-    cutovers: BTreeMap<TaskId, WholeCutover>,
-}
-
-/// A complete cutover of all the topics that a revision selects.
-#[derive(Debug)]
-struct WholeCutover {
-    revision: u64,
-    topics: BTreeSet<String>,
 }
 
 impl CopyViewMemory {
@@ -38,7 +27,6 @@ impl CopyViewMemory {
     pub(super) fn forget_removed(&mut self, state: &ClusterState) {
         self.rates.retain(|node, _| state.node(node).is_some());
         self.surveys.retain(|task, _| state.task(task).is_some());
-        self.cutovers.retain(|task, _| state.task(task).is_some());
     }
 
     /// Measures the rates of the shards in a node's heartbeat, and forgets its other shards.
@@ -51,11 +39,6 @@ impl CopyViewMemory {
         let rates = self.rates.entry(node.clone()).or_default();
         rates.retain(|shard, _| reports.contains_key(shard));
         for (shard, report) in reports {
-            if let Some(cutover) = self.cutovers.get(&shard.task)
-                && report.partitions.iter().any(|at| !cutover.topics.contains(&at.topic))
-            {
-                self.cutovers.remove(&shard.task);
-            }
             if report.phase() == ShardPhase::Synchronizing && !report.partitions.is_empty() {
                 let copied = report.partitions.iter().map(|at| (at.topic.as_str(), at.durable));
                 rates.entry(shard.clone()).or_default().observe(Epoch(report.epoch), copied, now);
@@ -110,24 +93,6 @@ impl LeaderTerm {
     /// Returns the readings of a task's groups.
     pub(crate) fn group_surveys(&mut self, id: &TaskId) -> Arc<GroupSurveys> {
         Arc::clone(self.copy_views.surveys.entry(id.clone()).or_default())
-    }
-
-    /// Remembers that `topics` are all the topics of a task, and that they are cut over.
-    pub(crate) fn record_whole_cutover(
-        &mut self,
-        task: &Task,
-        topics: impl Iterator<Item = String>,
-    ) {
-        let cutover = WholeCutover { revision: task.revision(), topics: topics.collect() };
-        self.copy_views.cutovers.insert(task.id().clone(), cutover);
-    }
-
-    /// Whether a stopped task is known to have no topic that is not cut over.
-    pub(crate) fn is_wholly_cut_over(&self, task: &Task, holds: &TopicHolds) -> bool {
-        let Some(cutover) = self.copy_views.cutovers.get(task.id()) else { return false };
-        !task.may_run()
-            && cutover.revision == task.revision()
-            && cutover.topics.iter().all(|topic| holds.get(topic) == Some(&TopicHold::CutOver))
     }
 
     /// Returns what the live owner of each shard of a copy reports about its topics.

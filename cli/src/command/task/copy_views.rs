@@ -5,7 +5,7 @@ use tidewire_proto::convert::optional;
 use tidewire_proto::copy::v1::{ListCopyGroupsRequest, ListCopyTopicsRequest};
 use tidewire_shared::{Fault, TaskName};
 
-use super::{object_name, shows_as_cut_over};
+use super::object_name;
 use crate::command::wait::{self, WAIT_TIMEOUT};
 use crate::output::copy_groups::CopyGroupsView;
 use crate::output::copy_topics::CopyTopicsView;
@@ -44,10 +44,7 @@ pub(super) async fn groups(
         return Err(failure.remedy(remedy));
     }
     // The status only words the summary, so the groups are printed even if it cannot be read.
-    let is_cut_over = match wait::get(&client, name).await {
-        Ok(task) => shows_as_cut_over(&client, &task, format).await,
-        Err(_) => false,
-    };
+    let is_cut_over = wait::get(&client, name).await.is_ok_and(|task| task.is_cut_over);
     let view = CopyGroupsView::new(name.as_str(), &response);
     print(format, &view, |_| view.render(is_cut_over))
 }

@@ -197,11 +197,12 @@ fn progress_excepts_a_blocked_topic() {
 #[test]
 fn finished_cutover_changes_the_progress_but_not_the_json() {
     let task = pb::Task { phase: "Paused".into(), ..synchronizing() };
-    let mut view = TaskView::try_from(task).expect("a task");
+    let view = TaskView::try_from(task.clone()).expect("a task");
     let json = serde_json::to_string(&view).expect("json");
-    view.is_cut_over = true;
+    let view = TaskView::try_from(pb::Task { is_cut_over: true, ..task }).expect("a task");
     assert!(task_table(&view, false).contains("\nprogress: cut over\n"));
     assert_eq!(serde_json::to_string(&view).expect("json"), json);
+    assert!(task_list(&[view], false).contains("Paused (cut over)"));
 }
 
 #[test]

@@ -6,7 +6,6 @@ use askama::Template;
 use tidewire_client::Admin;
 use tidewire_client::report::{CutoverTopic, cutover_topics, describe_group};
 use tidewire_client::status::ReportedTaskAction;
-use tidewire_client::task::is_known_to_be_cut_over;
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage};
 
 use super::TaskHeader;
@@ -61,9 +60,6 @@ pub(crate) async fn cutover(cx: Arc<RequestContext>) -> PageResult {
     let response = response.as_ref();
     let topics = response.into_iter().flat_map(cutover_topics).collect();
     let is_done = response.is_some_and(|response| response.stage() == Stage::Done);
-    // The header learns of a complete cutover in the background, which is too late for this page.
-    let has_other_topics = is_done
-        && !request.topics.is_empty()
-        && !is_known_to_be_cut_over(&cx.reader(), &page.task).await;
+    let has_other_topics = is_done && !request.topics.is_empty() && !page.task.is_cut_over;
     page.render(&Cutover { page, request: &request, response, topics, is_done, has_other_topics })
 }

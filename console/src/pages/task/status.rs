@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidewire_client::problem::TaskProblems;
 use tidewire_client::status::{ParsedAlert, ParsedTask, ReportedTaskAction};
@@ -16,11 +15,7 @@ use tidewire_proto::task::v1::task_spec::Kind;
 use tidewire_shared::{Counters, Health, Phase, Problem, ProblemKind, TaskSpec, TopicHold};
 
 use crate::context::RequestContext;
-use crate::document::digest;
 use crate::format::{FormatNumber, FormatText};
-
-/// How often the topics of the source are listed while the page of a cut-over task is open.
-const SOURCE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A task as the API reports it.
 pub(crate) struct ReportedTask {
@@ -164,29 +159,6 @@ impl ReportedTask {
 
     pub(crate) fn cut_over_topics(&self) -> BTreeSet<String> {
         self.held_topics.keys().filter(|topic| self.is_topic_cut_over(topic)).cloned().collect()
-    }
-
-    /// Whether every topic that the task selects is known to be cut over. A paused task reports no
-    /// topics, so the source is asked. That happens in the background, because the source may have
-    /// been shut down.
-    pub(crate) fn is_cut_over(&self, cx: &RequestContext) -> bool {
-        let cut_over = self.cut_over_topics();
-        let key = digest((&self.id, self.revision, &cut_over));
-        let (checked_at, is_complete) = cx.app.cutovers.get(&key).unzip();
-        let is_complete = is_complete.unwrap_or(false);
-        if !cut_over.is_empty() && checked_at.is_none_or(|time| time.elapsed() > SOURCE_INTERVAL) {
-            // Renew the time first, so that further requests start no second query meanwhile.
-            cx.app.cutovers.insert(&key, (Instant::now(), is_complete));
-            let app = Arc::clone(&cx.app);
-            let client = cx.reader().with_timeout(SOURCE_INTERVAL);
-            let reported = self.reported.clone();
-            tokio::spawn(async move {
-                if let Ok(is_complete) = task::is_cut_over(&client, &reported).await {
-                    app.cutovers.insert(&key, (Instant::now(), is_complete));
-                }
-            });
-        }
-        is_complete
     }
 
     /// Whether the task was synchronizing at its last report, but that report is outdated.

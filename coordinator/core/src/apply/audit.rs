@@ -196,6 +196,7 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
         | CommandKind::RecordBackup { .. }
         | CommandKind::RecordTables { .. }
         | CommandKind::RecordVerdicts { .. }
+        | CommandKind::RecordCutover { .. }
         | CommandKind::RemoveVerdicts { .. }
         | CommandKind::RecordLeftovers { .. }
         | CommandKind::RecordPrecheck { .. }

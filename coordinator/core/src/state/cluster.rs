@@ -68,6 +68,10 @@ pub struct ClusterState {
     /// The verdicts of each copy. Stored by [`StateV13`](super::stored::StateV13).
     #[serde(skip)]
     pub(crate) verdicts: SharedMap<TaskId, CopyVerdicts>,
+    /// The revision at which each copy was cut over as a whole. The holds cannot show this, because
+    /// a pattern may select further topics. Stored by [`StateV13`](super::stored::StateV13).
+    #[serde(skip)]
+    pub(crate) cutovers: BTreeMap<TaskId, u64>,
 }
 
 impl ClusterState {

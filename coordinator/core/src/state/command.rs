@@ -440,6 +440,16 @@ pub enum CommandKind {
         /// The source topics.
         topics: BTreeSet<String>,
     },
+    /// Records that a paused copy is cut over as a whole. Has no effect if the task was resumed or
+    /// modified since its topics were listed, or if one of them is not cut over.
+    RecordCutover {
+        /// The task.
+        task: TaskId,
+        /// The revision whose topics were listed.
+        revision: u64,
+        /// All source topics that the revision selects.
+        topics: BTreeSet<String>,
+    },
 }
 
 /// The position of one shard, as its owner reported it.

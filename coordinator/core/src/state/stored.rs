@@ -73,20 +73,21 @@ pub struct StateV10(ClusterState, BTreeMap<TaskId, Arc<TableSummary>>);
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV12(StateV10, BTreeMap<TaskId, u64>);
 
-/// Format 13: adds the verdicts of copies. Written at cluster version 7.
+/// Format 13: adds the verdicts and cutovers of copies. Written at cluster version 7.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct StateV13(StateV12, SharedMap<TaskId, CopyVerdicts>);
+pub struct StateV13(StateV12, SharedMap<TaskId, CopyVerdicts>, BTreeMap<TaskId, u64>);
 
 impl From<StateV13> for ClusterState {
-    fn from(StateV13(older, verdicts): StateV13) -> Self {
-        Self { verdicts, ..older.into() }
+    fn from(StateV13(older, verdicts, cutovers): StateV13) -> Self {
+        Self { verdicts, cutovers, ..older.into() }
     }
 }
 
 impl From<ClusterState> for StateV13 {
     fn from(mut state: ClusterState) -> Self {
         let verdicts = mem::take(&mut state.verdicts);
-        Self(state.into(), verdicts)
+        let cutovers = mem::take(&mut state.cutovers);
+        Self(state.into(), verdicts, cutovers)
     }
 }
 
@@ -206,6 +207,8 @@ struct ClusterStateV5 {
     dismissed_records: BTreeMap<TaskId, u64>,
     #[serde(skip)]
     verdicts: SharedMap<TaskId, CopyVerdicts>,
+    #[serde(skip)]
+    cutovers: BTreeMap<TaskId, u64>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -27,10 +27,10 @@ pub(crate) async fn list(
     let (task, object) = find_task(&state, &request.name)?;
     let copy = require_copy(task, &object)?;
     let holds = state.topic_holds(task.name());
-    let (shards, problems, is_cut_over) = with_term(&leader, |term| {
+    let (shards, problems) = with_term(&leader, |term| {
         let now = clock::monotonic_now();
         let problems: Vec<_> = term.observed.topic_problems(task, now).cloned().collect();
-        (term.shard_topics(task, now), problems, term.is_wholly_cut_over(task, holds))
+        (term.shard_topics(task, now), problems)
     })?;
     let verdicts = state.verdicts(task.id()).into_iter().flat_map(CopyVerdicts::iter);
     let facts = TopicListFacts {
@@ -42,8 +42,8 @@ pub(crate) async fn list(
     };
     let mut topics = facts.summaries();
     // A complete cutover pauses the task, and its holds name every topic.
-    let is_complete =
-        is_cut_over && topics.iter().all(|topic| topic.state == TopicCopyState::CutOver);
+    let is_complete = state.is_cut_over(task)
+        && topics.iter().all(|topic| topic.state == TopicCopyState::CutOver);
     let obstacle =
         if is_complete { None } else { shards.iter().find_map(|shard| shard.obstacle.clone()) };
 

@@ -11,6 +11,7 @@ use tidewire_coordinator_core::{
 };
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage};
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
+use tidewire_shared::version::Feature;
 use tidewire_shared::{TaskId, TopicHold};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -97,11 +98,13 @@ pub(crate) async fn step(
     }
     // Pause the task once a cutover of all its topics is complete.
     let is_last = stage == Stage::Done && request.topics.is_empty() && !request.dry_run;
-    if is_last && let Some(term) = leader.lock().as_mut() {
-        term.record_whole_cutover(task, facts.partitions.iter().map(|at| at.topic.clone()));
-    }
     if is_last && allowed_actions(settled_phase(task)).contains(&TaskAction::Pause) {
-        let kind = CommandKind::SetDesired { task: id, action: TaskAction::Pause };
+        let kind = CommandKind::SetDesired { task: id.clone(), action: TaskAction::Pause };
+        propose(&leader, request_id(String::new())?, kind, &object).await?;
+    }
+    if is_last && state.allows(Feature::RECORD_CUTOVER) {
+        let topics = facts.partitions.iter().map(|at| at.topic.clone()).collect();
+        let kind = CommandKind::RecordCutover { task: id, revision: task.revision(), topics };
         propose(&leader, request_id(String::new())?, kind, &object).await?;
     }
 

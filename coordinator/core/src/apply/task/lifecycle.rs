@@ -110,6 +110,8 @@ pub(crate) fn set_desired(
     }
 
     task.desired = request.desired();
+    // Every action ends the pause that a recorded cutover belongs to.
+    state.cutovers.remove(id);
     match request {
         TaskAction::Start => {
             task.clearance = PrecheckState::Wanted;

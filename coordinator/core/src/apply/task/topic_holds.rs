@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::{TaskId, TaskName, TopicHold};
+use tidewire_shared::{Desired, TaskId, TaskName, TopicHold};
 
 use crate::state::cluster::ClusterState;
 use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
@@ -39,6 +39,7 @@ pub(crate) fn apply(
 
     if holds != before {
         task.restart_shards(at_ms);
+        state.cutovers.remove(id);
     }
     if holds.is_empty() {
         state.topic_holds.remove(&name);
@@ -46,6 +47,27 @@ pub(crate) fn apply(
         state.topic_holds.insert(name, holds);
     }
     Ok(CommandOutcome::Done)
+}
+
+/// Records that a paused copy is cut over as a whole, unless it has changed meanwhile.
+pub(crate) fn record_cutover(
+    state: &mut ClusterState,
+    id: &TaskId,
+    revision: u64,
+    topics: &BTreeSet<String>,
+) -> CommandOutcome {
+    let is_complete = state.task(id).is_some_and(|task| {
+        let holds = state.topic_holds(task.name());
+        task.desired == Desired::Paused
+            && task.revision == revision
+            && !holds.is_empty()
+            && topics.iter().all(|topic| holds.get(topic) == Some(&TopicHold::CutOver))
+    });
+    if !is_complete {
+        return CommandOutcome::Unchanged;
+    }
+    state.cutovers.insert(id.clone(), revision);
+    CommandOutcome::Done
 }
 
 fn check_transition(

@@ -16,6 +16,13 @@ impl ClusterState {
         self.topic_holds.get(task).unwrap_or(&NONE)
     }
 
+    /// Returns whether a copy was cut over as a whole, and has not been resumed, modified or
+    /// terminated since.
+    #[must_use]
+    pub fn is_cut_over(&self, task: &Task) -> bool {
+        self.cutovers.get(task.id()) == Some(&task.revision())
+    }
+
     /// Returns what a task's shards run: the spec without the topics that are cut over, and the
     /// topics that stay selected but are not read.
     #[must_use]

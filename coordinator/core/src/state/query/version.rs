@@ -38,6 +38,7 @@ impl CommandKind {
             Self::RecordVerdicts { .. }
             | Self::RemoveVerdicts { .. }
             | Self::DismissVerdicts { .. } => Some(Feature::COPY_VERDICTS),
+            Self::RecordCutover { .. } => Some(Feature::RECORD_CUTOVER),
             Self::RecordTables { .. } => Some(Feature::TABLE_SUMMARIES),
             Self::TaskAwaitsAcknowledgement { .. } => Some(Feature::ACKNOWLEDGEMENTS),
             Self::Bootstrap { .. }
