@@ -294,7 +294,7 @@ pub(super) fn parsed(fault: Option<&wire::Fault>) -> Option<Fault> {
     })
 }
 
-fn resume_topic(text: &str, topic: &str) -> Remedy {
+pub(super) fn resume_topic(text: &str, topic: &str) -> Remedy {
     Remedy::run(text, format!("tidewire task resume <task> --topic {topic}"))
 }
 

@@ -6,15 +6,16 @@ use std::collections::BTreeMap;
 use tidewire_proto::copy::v1::{CopyGroup, GroupReadiness};
 use tidewire_proto::cutover::v1::{Group, GroupState};
 use tidewire_proto::node::v1::GroupActivity;
-use tidewire_shared::{Fault, FaultKind, TaskName};
+use tidewire_shared::{Fault, FaultKind, Remedy, TaskName, TopicHold};
 
-use super::findings::{late_records_fault, parsed};
+use super::findings::{late_records_fault, parsed, resume_topic};
 use super::{CutoverSituation, lag};
 
 /// The most topics whose obstacles are listed for one group.
 const TOPIC_OBSTACLES_MAX: usize = 3;
 /// The finding of a source that does not list its groups.
 const UNLISTED: &str = "unlisted:groups";
+const CHECK_ON_TARGET: &str = "check its offsets on the target before you start it there";
 
 /// What would prevent the cutover, by the name of the group or the topic.
 #[derive(Default)]
@@ -154,9 +155,7 @@ impl CutoverSituation<'_> {
         let checked_count = offsets.filter(|offset| offset.source_offset.is_some()).count() as u64;
         if activity.fault.is_some() || checked_count < activity.source_offset_count {
             let fault = parsed(activity.fault.as_ref().or(self.facts.group_fault.as_ref()));
-            let message = "has offsets in partitions that the task has not begun to copy";
-            let remedy = "wait until the task copies them";
-            return (Unknown, fault.or_else(|| Some(reason(activity, message, remedy))));
+            return (Unknown, fault.or_else(|| Some(self.uncopied_partitions_fault(activity))));
         }
 
         let (readiness, message, remedy) = match checked.map(Group::state) {
@@ -183,19 +182,32 @@ impl CutoverSituation<'_> {
             ) => (
                 Unknown,
                 "has no exact translation of its offsets, so it may miss or repeat records",
-                "check its offsets on the target before you start it there",
+                CHECK_ON_TARGET,
             ),
-            None => (
-                Unknown,
-                "has offsets on the target, but none on the source",
-                "check its offsets on the target before you start it there",
-            ),
+            None => (Unknown, "has offsets on the target, but none on the source", CHECK_ON_TARGET),
         };
         (readiness, Some(reason(activity, message, remedy)))
     }
+
+    /// Explains a group's offsets in partitions that have no position. Waiting helps only if the
+    /// task still copies their topics.
+    fn uncopied_partitions_fault(&self, group: &GroupActivity) -> Fault {
+        let held = self
+            .facts
+            .partitions
+            .iter()
+            .filter(|at| at.copied_offset.is_none() && group.topics.contains(&at.topic))
+            .find_map(|at| self.holds.get_key_value(&at.topic));
+        let remedy: Remedy = match held {
+            None => "wait until the task copies them".into(),
+            Some((topic, TopicHold::Paused)) => resume_topic("resume the paused topic", topic),
+            Some((_, TopicHold::CuttingOver | TopicHold::CutOver)) => CHECK_ON_TARGET.into(),
+        };
+        reason(group, "has offsets in partitions that the task has not begun to copy", remedy)
+    }
 }
 
-fn reason(group: &GroupActivity, message: &str, remedy: &str) -> Fault {
+fn reason(group: &GroupActivity, message: &str, remedy: impl Into<Remedy>) -> Fault {
     let kind = if group.is_share { "share" } else { "consumer" };
     let object = format!("{kind} group {}", group.name.escape_debug());
     Fault::new(FaultKind::TargetState, object, message).remedy(remedy)

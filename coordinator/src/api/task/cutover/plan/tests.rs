@@ -313,3 +313,26 @@ fn group_is_not_ready_without_evidence() {
     let failed = Case::new(None).with(|case| case.facts.group_fault = Some(some_fault().into()));
     assert_eq!(failed.situation().why_groups_are_missing(), Some(some_fault()));
 }
+
+#[test]
+fn group_is_told_to_wait_only_for_a_topic_that_is_being_copied() {
+    let task: TaskName = "mirror".parse().unwrap();
+    for (hold, expected) in [
+        (None, "wait until"),
+        (Some(Paused), "tidewire task resume mirror --topic orders"),
+        (Some(CuttingOver), "check its offsets on the target"),
+        (Some(CutOver), "check its offsets on the target"),
+    ] {
+        let mut case = surveyed(hold);
+        case.facts.activity[0].source_offset_count = 2;
+        case.facts.partitions.push(Partition {
+            topic: "orders".into(),
+            partition: 1,
+            end_offset: Some(0),
+            ..Default::default()
+        });
+        let groups = case.situation().judge_groups(&task, &some_fault(), None);
+        let remedy = &groups[0].reasons[0].remedy;
+        assert!(remedy.contains(expected), "{hold:?}: {remedy}");
+    }
+}
