@@ -22,7 +22,8 @@ struct Cutover<'a> {
     response: Option<&'a CutOverTaskResponse>,
     topics: Vec<CutoverTopic<'a>>,
     is_done: bool,
-    /// Whether the cutover is done, and the task may have topics that are not cut over.
+    /// Whether a cutover of named topics is done, and the task may have others. Even if it has
+    /// none, only a cutover without names marks the task as cut over.
     has_other_topics: bool,
 }
 
