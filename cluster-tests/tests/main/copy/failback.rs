@@ -95,6 +95,24 @@ fn group_returns_from_restamped_records() {
 }
 
 #[test]
+fn offset_in_a_recreated_target_topic_is_not_translated_back() {
+    let task = CopyTask::new(1);
+    let (a, b) = (&task.source, &task.target);
+    fill(a, "orders", 1, 10);
+    a.commit("app", "orders", 2, "");
+    copy_both_ways(&task);
+    wait_until_next(b, "a.orders", "orders 2");
+    task.pause();
+
+    // The offset map covers offset 7, but describes the old topic.
+    b.delete_topic("a.orders").unwrap();
+    fill(b, "a.orders", 1, 20);
+    b.commit("app", "a.orders", 7, "");
+    (&task.cluster, "back").wait_for_log(&["target topic a.orders", "deleted and recreated"]);
+    assert_eq!(a.group_offsets("app", "orders").unwrap(), BTreeMap::from([(0, 2)]));
+}
+
+#[test]
 fn work_order_that_panics_is_reported_in_the_log_of_the_task() {
     let task = CopyTask::new(1);
     fill(&task.source, "orders", 1, 5);
