@@ -11,7 +11,7 @@ use tidewire_shared::{
 };
 
 use crate::status::{ParsedTask, ReportedTaskKind};
-use crate::{Admin, AdminClient, CommandError};
+use crate::{Admin, AdminClient};
 
 /// Returns whether the task copies Kafka topics.
 #[must_use]
