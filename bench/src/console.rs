@@ -12,6 +12,8 @@ use tidewire_tls::Dialer;
 use crate::report::{ResultTable, median, quantile, step};
 use crate::{Servers, scale};
 
+pub(crate) mod topics;
+
 const TASKS: u32 = 1_000;
 const TABLES: u32 = 10_000;
 /// A transaction can lock only so many new tables.
@@ -33,6 +35,21 @@ impl Timings {
             None => self.0.push((name, vec![ms])),
         }
         Ok(())
+    }
+
+    fn table(&self, title: String) -> ResultTable {
+        let row = |(name, all): &(&str, Vec<f64>)| {
+            vec![
+                (*name).to_owned(),
+                format!("{:.0}", median(all)),
+                format!("{:.0}", quantile(all, 1.0)),
+            ]
+        };
+        ResultTable {
+            title,
+            headers: vec!["action", "median ms", "slowest ms"],
+            rows: self.0.iter().map(row).collect(),
+        }
     }
 }
 
@@ -58,18 +75,8 @@ pub(crate) fn measure(servers: &Servers, rounds: usize) -> Result<ResultTable> {
     for _ in 0..rounds {
         time_tasks(&browser, &cluster, &mut timings)?;
     }
-    let row = |(name, all): &(&str, Vec<f64>)| {
-        vec![
-            (*name).to_owned(),
-            format!("{:.0}", median(all)),
-            format!("{:.0}", quantile(all, 1.0)),
-        ]
-    };
-    Ok(ResultTable {
-        title: format!("Console in Chromium: {TABLES} tables; {TASKS} tasks on simulated nodes"),
-        headers: vec!["action", "median ms", "slowest ms"],
-        rows: timings.0.iter().map(row).collect(),
-    })
+    let title = format!("Console in Chromium: {TABLES} tables; {TASKS} tasks on simulated nodes");
+    Ok(timings.table(title))
 }
 
 fn create_tables(servers: &Servers, cluster: &Cluster) -> Result<()> {

@@ -90,6 +90,8 @@ enum Measurement {
     Scale,
     /// Time until console pages are usable, with 1,000 tasks and 10,000 tables.
     Console,
+    /// Time until the console's pages of a copy with many topics are usable.
+    ConsoleTopics,
 }
 
 #[derive(Parser)]
@@ -150,7 +152,7 @@ struct Arguments {
     /// Numbers of tables in the measurement of many tables (comma-separated)
     #[arg(long, value_delimiter = ',', default_values = ["100", "10000", "50000"])]
     task_tables: Vec<u32>,
-    /// Number of idle topics beside the busy one of a copy
+    /// Number of idle topics of a copy
     #[arg(long, default_value_t = 5_000)]
     idle_topics: usize,
     /// Commits per second to the tables that have a topic each, and during a scheduled comparison
@@ -278,5 +280,8 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
         Measurement::Restarts => with_servers(&restarts::measure),
         Measurement::Scale => print(report::medians(rounds, scale::measure)),
         Measurement::Console => with_servers(&|it| console::measure(it, rounds)),
+        Measurement::ConsoleTopics => {
+            print(console::topics::measure(arguments.idle_topics, rounds))
+        }
     }
 }
