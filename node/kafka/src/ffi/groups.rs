@@ -150,14 +150,18 @@ impl NativeClient {
 
     /// Returns a group's committed offsets. The client must have a `group.id`; otherwise librdkafka
     /// 2.12 crashes when the group coordinator moves.
+    ///
+    /// With `broker`, asks that broker without looking up the coordinator. The client then remains
+    /// usable after an error.
     pub(crate) fn group_offsets<T>(
         &self,
+        broker: Option<i32>,
         group: &str,
         partitions: Option<&PartitionList>,
         timeout: Duration,
         convert: impl Fn(PartitionListEntry<'_>) -> T,
     ) -> Result<Vec<T>, KafkaError> {
-        let response = start_listing_offsets(self, None, group, partitions)?.wait(timeout)?;
+        let response = start_listing_offsets(self, broker, group, partitions)?.wait(timeout)?;
 
         let result = sys::rd_kafka_event_ListConsumerGroupOffsets_result;
         // SAFETY: both accessors belong to this request.
@@ -165,18 +169,6 @@ impl NativeClient {
             response.items(result, sys::rd_kafka_ListConsumerGroupOffsets_result_groups)
         }?;
         partition_results(&groups, convert)
-    }
-
-    /// Asks `broker` for a group's offsets without looking up the coordinator, and returns only the
-    /// error. The client must have a `group.id`, as for [`Self::group_offsets`], but remains usable
-    /// after an error.
-    pub(crate) fn ask_broker_for_offsets(
-        &self,
-        broker: i32,
-        group: &str,
-        timeout: Duration,
-    ) -> Result<(), KafkaError> {
-        start_listing_offsets(self, Some(broker), group, None)?.wait(timeout).map(drop)
     }
 
     /// Alters a group's committed offsets and returns the result for each partition.

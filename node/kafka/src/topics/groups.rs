@@ -9,10 +9,11 @@ use tidewire_copy::facts::AclOperation;
 use tidewire_copy::{GroupMembership, PartitionKey};
 use tidewire_shared::{Fault, FaultKind};
 
+use super::group_client::GroupAccess;
 use super::{GroupClient, KafkaAdmin};
 use crate::config::AclTarget;
 use crate::fault::KafkaError;
-use crate::ffi::{ClassicGroupState, ClientKind, NativeClient, PartitionList, PartitionListEntry};
+use crate::ffi::{ClassicGroupState, ClientKind, NativeClient, PartitionList};
 use crate::side::ClusterSide;
 
 /// The time limit of a request's first attempt. It doubles with each further attempt.
@@ -185,9 +186,12 @@ impl KafkaAdmin {
         partitions: Option<&PartitionList>,
         timeout: Duration,
     ) -> Result<Vec<GroupOffset>, Fault> {
-        self.ask_coordinator(group, topics, AclOperation::Describe, timeout, |client, timeout| {
-            let offsets = client.group_offsets(group, partitions, timeout, committed_offset)?;
-            offsets.into_iter().filter_map(Result::transpose).collect()
+        let operation = AclOperation::Describe;
+        self.ask_coordinator(group, topics, operation, timeout, |client, access, timeout| {
+            match access {
+                GroupAccess::AllOffsets(offsets) => Ok(offsets),
+                _ => client.offsets(None, group, partitions, timeout),
+            }
         })
     }
 
@@ -208,7 +212,7 @@ impl KafkaAdmin {
         topics: &[&str],
         operation: AclOperation,
         timeout: Duration,
-        request: impl Fn(&NativeClient, Duration) -> Result<T, KafkaError>,
+        request: impl Fn(&GroupClient, GroupAccess, Duration) -> Result<T, KafkaError>,
     ) -> Result<T, Fault> {
         let cached = || self.group_client.lock().unwrap_or_else(PoisonError::into_inner);
         let deadline = Instant::now() + timeout;
@@ -224,11 +228,12 @@ impl KafkaAdmin {
             };
 
             let attempt_deadline = deadline.min(Instant::now() + limit);
-            if client.is_denied(group, attempt_deadline) {
+            let access = client.check_access(group, topics.first().copied(), attempt_deadline);
+            if matches!(access, GroupAccess::Denied) {
                 return Err(self.group_denial(group, operation));
             }
             let remaining = attempt_deadline.saturating_duration_since(Instant::now());
-            let error = match request(&client.native, remaining) {
+            let error = match request(&client, access, remaining) {
                 Ok(response) => {
                     client.note_permitted(group);
                     return Ok(response);
@@ -303,8 +308,8 @@ impl KafkaAdmin {
         let topics: BTreeSet<_> = offsets.iter().map(|offset| &*offset.topic).collect();
         let topics = Vec::from_iter(topics);
         let errors =
-            self.ask_coordinator(group, &topics, operation, timeout, |client, timeout| {
-                request(client, &list, timeout)
+            self.ask_coordinator(group, &topics, operation, timeout, |client, _, timeout| {
+                request(&client.native, &list, timeout)
             })?;
         match errors.into_iter().flatten().next() {
             None => Ok(()),
@@ -367,23 +372,6 @@ fn described_membership(states: &GroupStates, group: &str) -> GroupMembership {
         Some(ClassicGroupState::Empty | ClassicGroupState::Dead) => GroupMembership::Empty,
         Some(ClassicGroupState::Unreported) | None => GroupMembership::Unknown,
     }
-}
-
-/// Returns the offset of one partition in a response, or `None` if the group has committed none.
-fn committed_offset(entry: PartitionListEntry<'_>) -> Result<Option<GroupOffset>, KafkaError> {
-    if let Some(error) = entry.error() {
-        return Err(error);
-    }
-    if entry.offset() < 0 {
-        return Ok(None);
-    }
-    let partition = u32::try_from(entry.partition()).ok();
-    Ok(partition.map(|partition| GroupOffset {
-        topic: entry.topic(),
-        partition,
-        offset: entry.offset(),
-        metadata: entry.metadata(),
-    }))
 }
 
 fn partition_list(group: &str, offsets: &[GroupOffset]) -> Result<PartitionList, Fault> {

@@ -148,6 +148,27 @@ fn request_outlasts_a_coordinator_that_is_not_available_yet() {
 }
 
 #[test]
+fn check_of_access_does_not_read_the_offsets_a_second_time() {
+    const OFFSET_FETCH: i16 = 9;
+    let (proxy, kafka) = &*proxied_broker();
+    let (topic, group) = (fresh_topic(kafka, 2), unique_name("group"));
+    let offsets = [group_offset(&topic, 1, 7, "")];
+    let writer = KafkaAdmin::new(&settings(kafka)).expect("topics");
+    assert_eq!(committed_offsets(&writer, &group), []);
+    writer.alter_group_offsets(&group, &offsets, REQUEST_TIMEOUT).expect("put");
+
+    let reader = KafkaAdmin::new(&settings(kafka)).expect("topics");
+    let before = proxy.requests(OFFSET_FETCH);
+    assert_eq!(reader.group_offsets(&group, REQUEST_TIMEOUT).expect("offsets"), offsets);
+    assert_eq!(proxy.requests(OFFSET_FETCH) - before, 1);
+
+    // The check names partition 0, and its response is not taken for that of the request.
+    let reader = KafkaAdmin::new(&settings(kafka)).expect("topics");
+    let named = reader.group_offsets_in(&group, [(topic, 1)].iter(), REQUEST_TIMEOUT);
+    assert_eq!(named.expect("offsets"), offsets);
+}
+
+#[test]
 fn client_needs_no_access_to_its_own_group() {
     let kafka = Kafka::start(KafkaOptions::authorizing()).expect("a broker");
     kafka.allow_group("User:other", "READ", "tidewire-admin").expect("an ACL");
@@ -158,6 +179,10 @@ fn client_needs_no_access_to_its_own_group() {
         .expect_err("only the other user may");
     assert_eq!(denied.kind, FaultKind::TargetDenied);
     let offsets = [group_offset(&fresh_topic(&kafka, 1), 0, 7, "")];
+    let denied = topics
+        .alter_group_offsets("tidewire-admin", &offsets, REQUEST_TIMEOUT)
+        .expect_err("only the other user may");
+    assert_eq!(denied.kind, FaultKind::TargetDenied);
     for _ in 0..20 {
         topics.alter_group_offsets("app", &offsets, REQUEST_TIMEOUT).expect("allowed");
         assert_eq!(topics.group_offsets("app", REQUEST_TIMEOUT).expect("allowed"), offsets);
