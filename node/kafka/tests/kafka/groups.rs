@@ -137,8 +137,11 @@ fn request_outlasts_a_coordinator_that_is_not_available_yet() {
     // The error code, which becomes COORDINATOR_NOT_AVAILABLE, precedes its message.
     proxy.rewrite_responses(FIND_COORDINATOR, b"\0\0\0\x04NONE", b"\0\x0f\0\x04NONE");
     let topics = KafkaAdmin::new(&settings(kafka)).expect("topics");
+    // A request for all offsets would be answered without a lookup, by the check of access.
+    let partitions = [(fresh_topic(kafka, 1), 0)];
     std::thread::scope(|scope| {
-        let request = scope.spawn(|| topics.group_offsets("late", REQUEST_TIMEOUT));
+        let request =
+            scope.spawn(|| topics.group_offsets_in("late", partitions.iter(), REQUEST_TIMEOUT));
         // librdkafka gives no sign when it has used up its retries.
         std::thread::sleep(Duration::from_secs(3));
         assert!(!request.is_finished(), "the coordinator was available");
@@ -196,6 +199,8 @@ fn requests_that_time_out_have_no_effect_when_the_coordinator_returns() {
     let kafka = exclusive_broker();
     let (topic, group) = (fresh_topic(&kafka, 1), unique_name("group"));
     let topics = KafkaAdmin::new(&settings(&kafka)).expect("topics");
+    assert_eq!(committed_offsets(&topics, &group), []);
+    // Unlike the first request, this one makes the client look up the coordinator.
     assert_eq!(committed_offsets(&topics, &group), []);
     kafka.kill_broker(0);
     let timeout = Duration::from_secs(1);
