@@ -80,8 +80,15 @@ fn breaking_changes(old: &FileDescriptorSet, new: &FileDescriptorSet) -> BTreeSe
 
 #[test]
 fn released_declarations_are_unchanged() {
-    let releases =
-        [("0.1.0", 7), ("0.2.0", 18), ("0.3.0", 18), ("0.4.0", 19), ("0.5.0", 20), ("0.6.0", 20)];
+    let releases = [
+        ("0.1.0", 7),
+        ("0.2.0", 18),
+        ("0.3.0", 18),
+        ("0.4.0", 19),
+        ("0.5.0", 20),
+        ("0.6.0", 20),
+        ("0.7.0", 21),
+    ];
     for (release, files) in releases {
         let name = format!("{release}/descriptors.binpb");
         let bytes = crate::fixture(&name, || current().encode_to_vec());
