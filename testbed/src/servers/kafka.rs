@@ -142,7 +142,11 @@ impl Kafka {
     pub(super) fn archive_classes(classes: &ClassPath, archive: &Path) -> Result<()> {
         let java = vec![format!("-XX:ArchiveClassesAtExit={}", archive.display())];
         let kafka = Self::attempt(KafkaOptions { java, ..KafkaOptions::default() }, classes)?;
-        kafka.stop_broker(0);
+        let broker = kafka.brokers().first_mut().and_then(Option::take);
+        let mut broker = broker.context("the broker is not running")?;
+        // Java writes the archive while it exits, so killing it would leave none or a part.
+        crate::process::signal(broker.pid(), Signal::TERM)?;
+        broker.exit_code()?;
         ensure!(archive.is_file(), "Java did not write the class archive {}", archive.display());
         Ok(())
     }
