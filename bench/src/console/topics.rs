@@ -14,25 +14,25 @@ use crate::report::{ResultTable, step};
 const PARTITIONS: u32 = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The name and the path of each page.
-const PAGES: [(&str, &str); 17] = [
-    ("tasks", "/"),
-    ("cluster", "/cluster"),
-    ("overview", "/tasks/mirror"),
-    ("records", "/tasks/mirror/records"),
-    ("topics", "/tasks/mirror/topics"),
-    ("one-topic", "/tasks/mirror/partitions?topic=topic-0"),
-    ("partitions", "/tasks/mirror/partitions"),
-    ("groups", "/tasks/mirror/groups"),
-    ("shards", "/tasks/mirror/shards"),
-    ("logs", "/tasks/mirror/logs"),
-    ("history", "/tasks/mirror/history"),
-    ("precheck", "/tasks/mirror/precheck"),
-    ("yaml", "/tasks/mirror/yaml"),
-    ("offsets", "/tasks/mirror/translate"),
-    ("verify", "/tasks/mirror/verify"),
-    ("cutover", "/tasks/mirror/cutover"),
-    ("rewind", "/tasks/mirror/rewind"),
+/// The name and the path of each page, and an element and its text that show that it has loaded.
+const PAGES: [(&str, &str, &str, &str); 17] = [
+    ("tasks", "/", "#tasks", "mirror"),
+    ("cluster", "/cluster", "#nodes", "node-1"),
+    ("overview", "/tasks/mirror", "#details", "Records"),
+    ("records", "/tasks/mirror/records", "#records-tab", "topic-"),
+    ("topics", "/tasks/mirror/topics", "#topic-list", "topic-"),
+    ("one-topic", "/tasks/mirror/partitions?topic=topic-0", "#partitions", "topic-0"),
+    ("partitions", "/tasks/mirror/partitions", "#partitions", "topic-"),
+    ("groups", "/tasks/mirror/groups", "#group-list", "No groups to show"),
+    ("shards", "/tasks/mirror/shards", "#shards", "node-1"),
+    ("logs", "/tasks/mirror/logs", "#logs", "node-1"),
+    ("history", "/tasks/mirror/history", "#history", "The task was created"),
+    ("precheck", "/tasks/mirror/precheck", "#active", "Precheck passed"),
+    ("yaml", "/tasks/mirror/yaml", "main pre", "apiVersion"),
+    ("offsets", "/tasks/mirror/translate", "main h2", "Translate offsets"),
+    ("verify", "/tasks/mirror/verify", "main h2", "Verify the target"),
+    ("cutover", "/tasks/mirror/cutover", "main h2", "Cut over"),
+    ("rewind", "/tasks/mirror/rewind", "main h2", "Rewind"),
 ];
 
 /// Copies `topics` idle topics, and opens each page of the task `rounds` times.
@@ -50,17 +50,51 @@ pub(crate) fn measure(topics: usize, rounds: usize) -> Result<ResultTable> {
 
     let browser = Browser::start()?;
     let mut timings = Timings::default();
-    for (name, path) in PAGES {
+    for (name, path, selector, text) in PAGES {
         let url = format!("{}{path}", cluster.console);
         for _ in 0..rounds {
             browser.open("about:blank")?;
             timings.time(name, || {
                 browser.open(&url)?;
-                // An error page names no task and no node.
-                browser.wait_for("main", if name == "cluster" { "node-1" } else { "mirror" })
+                browser.wait_for(selector, text)
             })?;
         }
         browser.inspect(&format!("many-topics-{name}"))?;
     }
+
+    for (name, kafka) in [("east", &source), ("west", &target)] {
+        let file = cluster.document(format!(
+            "{{apiVersion: tidewire/v1, kind: kafka_connection, name: {name}, brokers: '{}'}}",
+            kafka.bootstrap()
+        ))?;
+        cluster.cli_ok(&["apply", "-f", &file])?;
+    }
+    for _ in 0..rounds {
+        time_wizard(&browser, &cluster, &mut timings)?;
+    }
     Ok(timings.table(format!("Console in Chromium: a copy of {topics} topics")))
+}
+
+/// Selects every topic by name for a new task, and opens the existing task in the wizard.
+fn time_wizard(browser: &Browser, cluster: &Cluster, timings: &mut Timings) -> Result<()> {
+    let mut time_click = |name, button, selector, text| {
+        timings.time(name, || {
+            browser.click(button)?;
+            browser.wait_for(selector, text)
+        })?;
+        browser.inspect(&format!("many-topics-{name}"))
+    };
+
+    browser.open(&format!("{}/new", cluster.console))?;
+    browser.click("Kafka → Kafka")?;
+    browser.fill("Task name", "large")?;
+    browser.select("Source connection", "east")?;
+    browser.select("Target connection", "west")?;
+    time_click("wizard-picker", "Next", "#available", "topic-0")?;
+    time_click("wizard-add-all", "Add all", "#selected", "topic-0")?;
+    time_click("wizard-mapping", "Next", ".rule h2", "topics or patterns")?;
+    time_click("wizard-options", "Next", "#wizard", "Start position")?;
+
+    browser.open(&format!("{}/tasks/mirror", cluster.console))?;
+    time_click("modify", "Modify", "#available", "topic-0")
 }
