@@ -18,7 +18,7 @@ use tempfile::NamedTempFile;
 use crate::admission::Fixture;
 use crate::guard::Guard;
 use crate::json_lines::JsonLines;
-use crate::process::{self, Process, Signal};
+use crate::process::{self, Process, ProcessHandle, Signal};
 use crate::scratch::Scratch;
 use crate::servers::first_free_port;
 use crate::wait;
@@ -134,15 +134,17 @@ pub struct Cluster {
 struct Dev {
     lines: Option<JsonLines>,
     pid: u32,
-    members: Vec<u32>,
+    members: Vec<ProcessHandle>,
     binary: PathBuf,
     _guard: Guard,
 }
 
 /// Returns a guard that stops the cluster if this process exits without doing so.
-fn guard(dev: u32, members: &[u32]) -> Result<Guard> {
-    let pids: Vec<String> = std::iter::once(&dev).chain(members).map(ToString::to_string).collect();
-    Guard::new("kill -CONT \"$@\"; kill -INT \"$1\"; sleep 1; kill -KILL \"$@\"", &pids)
+fn guard(dev: u32) -> Result<Guard> {
+    // The members are looked up late, because the PID of one that has exited may have been reused.
+    let script = r#"set -- "$1" $(cat /proc/"$1"/task/*/children)
+        kill -CONT "$@"; kill -INT "$1"; sleep 1; kill -KILL "$@""#;
+    Guard::new(script, &[dev.to_string()])
 }
 
 impl Dev {
@@ -156,18 +158,16 @@ impl Dev {
 impl Drop for Dev {
     fn drop(&mut self) {
         let Some(lines) = self.lines.take() else { return };
-        let is_member =
-            |pid: u32| fs::read_link(format!("/proc/{pid}/exe")).ok() == Some(self.binary.clone());
-        for pid in self.members.iter().filter(|pid| is_member(**pid)) {
+        for member in &self.members {
             // A suspended member would block the shutdown.
-            drop(process::signal(*pid, Signal::CONT));
+            member.signal(Signal::CONT);
         }
         if process::signal(self.pid, Signal::INT).is_ok() {
             drop(wait::within(STOP_GRACE, "the cluster stops", || !process::alive(self.pid)));
         }
         drop(lines);
-        for pid in self.members.iter().filter(|pid| is_member(**pid)) {
-            drop(process::signal(*pid, Signal::KILL));
+        for member in &self.members {
+            member.signal(Signal::KILL);
         }
     }
 }
@@ -250,9 +250,10 @@ impl Cluster {
             .map(Launch::of)
             .collect::<Result<_>>()?;
         let members = announced.coordinators.iter().chain(&announced.nodes);
-        let members: Vec<u32> = members.map(|member| member.pid).collect();
+        let members =
+            members.map(|member| ProcessHandle::open(member.pid)).collect::<Result<_>>()?;
         let dev = Dev {
-            _guard: guard(dev.pid(), &members)?,
+            _guard: guard(dev.pid())?,
             pid: dev.pid(),
             lines: Some(dev),
             members,

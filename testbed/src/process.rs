@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
@@ -9,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use crate::guard::Guard;
 use anyhow::{Context, Result, anyhow, bail};
-use rustix::process::{Pid, kill_process, test_kill_process};
+use rustix::process::{
+    Pid, PidfdFlags, kill_process, pidfd_open, pidfd_send_signal, test_kill_process,
+};
 
 pub use rustix::process::Signal;
 
@@ -135,6 +138,33 @@ pub fn signal(pid: u32, signal: Signal) -> Result<()> {
     kill_process(pid_of(pid)?, signal).with_context(|| format!("signal process {pid}"))
 }
 
+/// Refers to a process that may exit at any time. Unlike its PID, which Linux gives to another
+/// process or thread later, a handle never reaches anything else.
+#[derive(Debug)]
+pub(crate) struct ProcessHandle {
+    pid: u32,
+    descriptor: OwnedFd,
+}
+
+impl ProcessHandle {
+    /// Refers to the process that has `pid` now.
+    pub(crate) fn open(pid: u32) -> Result<Self> {
+        let descriptor = pidfd_open(pid_of(pid)?, PidfdFlags::empty())
+            .with_context(|| format!("open process {pid}"))?;
+        Ok(Self { pid, descriptor })
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.pid
+    }
+
+    /// Sends a signal, unless the process has exited.
+    pub(crate) fn signal(&self, signal: Signal) {
+        // An error means that the process has already exited.
+        pidfd_send_signal(&self.descriptor, signal).unwrap_or_default();
+    }
+}
+
 /// Suspends a process until dropped, so that a failing test does not leave it suspended.
 #[derive(Debug)]
 pub struct Frozen(u32);
@@ -246,6 +276,15 @@ mod tests {
         assert!(alive(pid));
         stop_pid(pid, timeout);
         assert!(!alive(pid));
+        Ok(())
+    }
+
+    #[test]
+    fn handle_signals_its_process() -> Result<()> {
+        let mut child = Command::new("sleep").arg("600").spawn()?;
+        ProcessHandle::open(child.id())?.signal(Signal::TERM);
+        let status = std::os::unix::process::ExitStatusExt::signal(&child.wait()?);
+        assert_eq!(status, Some(Signal::TERM.as_raw()));
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use crate::guard::Guard;
 use crate::json_lines::JsonLines;
-use crate::process::{self, Signal};
+use crate::process::{self, ProcessHandle, Signal};
 use crate::scratch::Scratch;
 use crate::servers::Kafka;
 use crate::servers::java::ClassPath;
@@ -189,7 +189,7 @@ const QUEUE_CAPACITY: usize = 8_192;
 #[derive(Debug)]
 pub struct Reader {
     records: Receiver<Result<Record>>,
-    pid: u32,
+    process: ProcessHandle,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -234,7 +234,7 @@ impl Reader {
         let mut command = java(classes, "none");
         command.args([bootstrap, &topics.join(","), mode]);
         let reader = ReaderProcess::spawn(command)?;
-        let pid = reader.lines.pid();
+        let process = ProcessHandle::open(reader.lines.pid())?;
         let (sender, records) = sync_channel(QUEUE_CAPACITY);
         let thread = thread::spawn(move || {
             for next in reader {
@@ -244,7 +244,7 @@ impl Reader {
                 }
             }
         });
-        Ok(Self { records, pid, thread: Some(thread) })
+        Ok(Self { records, process, thread: Some(thread) })
     }
 
     /// Returns the next record, or `None` if `limit` elapses first. Fails if the consumer has
@@ -281,9 +281,7 @@ impl Iterator for Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         // Unblock the thread: killing the process ends a read, and closing the channel ends a send.
-        if process::alive(self.pid) {
-            drop(process::signal(self.pid, Signal::KILL));
-        }
+        self.process.signal(Signal::KILL);
         let (_, closed) = sync_channel(0);
         self.records = closed;
         if let Some(thread) = self.thread.take() {

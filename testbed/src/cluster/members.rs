@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 
 use super::{Announcement, Cluster, Launch, Member};
-use crate::process::{self, Signal};
+use crate::process::{self, ProcessHandle, Signal};
 use crate::servers::free_port;
 
 impl Cluster {
@@ -99,8 +99,9 @@ impl Cluster {
     pub fn refresh(&mut self) -> Result<()> {
         let saved: Announcement = serde_json::from_slice(&fs::read(self.data_path("dev.json"))?)?;
         for member in saved.coordinators.iter().chain(&saved.nodes) {
-            if !self.dev.members.contains(&member.pid) {
-                self.dev.members.push(member.pid);
+            if self.dev.members.iter().all(|known| known.pid() != member.pid) {
+                // A member that has exited again needs no cleanup.
+                self.dev.members.extend(ProcessHandle::open(member.pid).ok());
                 self.set_pid(&member.name, member.pid);
             }
         }
