@@ -11,8 +11,9 @@ use anyhow::{Context as _, Result};
 use clap::Args;
 use tidewire_cluster_tests::explore::{self, Explorer, Outcome, Script, Violation};
 use tidewire_cluster_tests::servers::postgres;
+use tidewire_testbed::scratch;
 
-use crate::{cargo, downloads, screen};
+use crate::{cargo, downloads, logs, screen};
 
 const KEYS_PAGE: &str = "docs/reference/document-keys.md";
 
@@ -44,6 +45,8 @@ pub(crate) fn run(arguments: &ExploreArguments) -> Result<ExitCode> {
         Ok((format!("{name}-again"), text.parse()?))
     };
     let given: Vec<(String, Script)> = arguments.scripts.iter().map(read).collect::<Result<_>>()?;
+    let logs = logs::create("explore")?;
+    scratch::keep_logs_in(&logs);
     downloads::default_servers()?;
     let explorer = Explorer::start(cargo::build_binary(cargo::Profile::Debug)?);
     let deadline = Instant::now() + Duration::from_secs(arguments.minutes * 60);
@@ -58,18 +61,40 @@ pub(crate) fn run(arguments: &ExploreArguments) -> Result<ExitCode> {
         is_due.then(|| (format!("seed-{seed}"), Script::draw_for(seed, postgres().major())))
     };
     let job = || -> Result<Vec<_>> {
-        std::iter::from_fn(next).map(|(name, script)| run_one(&explorer, name, &script)).collect()
+        let scripts = std::iter::from_fn(next);
+        scripts.map(|(name, script)| run_one(&explorer, &logs, name, &script)).collect()
     };
     let outcomes: Result<Vec<_>> = thread::scope(|scope| {
         let jobs: Vec<_> = (0..arguments.jobs).map(|_| scope.spawn(job)).collect();
         jobs.into_iter().map(|job| job.join().ok().context("a run panicked")?).collect()
     });
-    summarize(&explorer, arguments, outcomes?.concat())
+    let code = summarize(&explorer, arguments, outcomes?.concat())?;
+    if code == ExitCode::SUCCESS {
+        fs::remove_dir_all(&logs)?;
+    } else {
+        screen::note(&format!("The servers' logs are in {}", logs.display()));
+    }
+    Ok(code)
 }
 
-fn run_one(explorer: &Explorer, name: String, script: &Script) -> Result<(String, Outcome)> {
+/// Runs a script, and keeps its logs under `name` unless it is clean.
+fn run_one(
+    explorer: &Explorer,
+    logs: &Path,
+    name: String,
+    script: &Script,
+) -> Result<(String, Outcome)> {
     let started = Instant::now();
-    let outcome = explorer.run(script);
+    // A server's logs are kept under the name of the thread that stops it.
+    let outcome = thread::scope(|scope| {
+        let run = thread::Builder::new().name(name.clone());
+        run.spawn_scoped(scope, || explorer.run(script))?.join().ok().context("a run panicked")
+    })?;
+    let own_logs = scratch::logs_of_test(logs, &name);
+    if matches!(outcome, Outcome::Clean) && own_logs.exists() {
+        fs::remove_dir_all(own_logs)?;
+    }
+
     let summary = match &outcome {
         Outcome::Clean => "clean".to_owned(),
         Outcome::Aborted(reason) => format!("aborted: {reason}"),

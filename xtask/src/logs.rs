@@ -1,4 +1,4 @@
-//! The directory in which a run of the demo or the tests keeps its servers' logs.
+//! The directory in which a run of the demo, the tests or the exploration keeps its servers' logs.
 
 use std::fs;
 use std::path::{self, PathBuf};
