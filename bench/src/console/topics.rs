@@ -19,7 +19,7 @@ const PAGES: [(&str, &str, &str, &str); 17] = [
     ("tasks", "/", "#tasks", "mirror"),
     ("cluster", "/cluster", "#nodes", "node-1"),
     ("overview", "/tasks/mirror", "#details", "Records"),
-    ("records", "/tasks/mirror/records", "#records-tab", "topic-"),
+    ("records", "/tasks/mirror/records", "#records-tab", "Read them with a consumer"),
     ("topics", "/tasks/mirror/topics", "#topic-list", "topic-"),
     ("one-topic", "/tasks/mirror/partitions?topic=topic-0", "#partitions", "topic-0"),
     ("partitions", "/tasks/mirror/partitions", "#partitions", "topic-"),
@@ -96,5 +96,5 @@ fn time_wizard(browser: &Browser, cluster: &Cluster, timings: &mut Timings) -> R
     time_click("wizard-options", "Next", "#wizard", "Start position")?;
 
     browser.open(&format!("{}/tasks/mirror", cluster.console))?;
-    time_click("modify", "Modify", "#available", "topic-0")
+    time_click("modify", "Modify", "#selected", "All topics")
 }
