@@ -69,6 +69,8 @@ pub(crate) fn run(arguments: &ExploreArguments) -> Result<ExitCode> {
         jobs.into_iter().map(|job| job.join().ok().context("a run panicked")?).collect()
     });
     let code = summarize(&explorer, arguments, outcomes?.concat())?;
+    // Stopping the shared servers copies their logs.
+    drop(explorer);
     if code == ExitCode::SUCCESS {
         fs::remove_dir_all(&logs)?;
     } else {
