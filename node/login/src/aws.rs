@@ -62,9 +62,18 @@ pub fn rds_token(settings: &AwsIam, address: &str, user: &str) -> Result<LoginTo
     Signer { credentials, region: &settings.region, time: SystemTime::now() }.rds(address, user)
 }
 
-pub(crate) fn report_rejection(settings: &AwsIam) {
-    credentials::renew_early(settings);
-    MSK_TOKENS.renew_early(|(other, _)| other == settings);
+pub(crate) fn report_rejection(token: &Secret) {
+    credentials::renew_early(|current| is_signed_with(token, current));
+    MSK_TOKENS.renew_early(|current| current == token);
+}
+
+/// Whether the URL in `token` names the access key of `credentials`. Each AWS session has its own
+/// access key.
+fn is_signed_with(token: &Secret, credentials: &Credentials) -> bool {
+    // Only the tokens for MSK are encoded.
+    let url = URL_SAFE_NO_PAD.decode(token.expose()).unwrap_or_else(|_| token.expose().into());
+    let parameter = format!("&X-Amz-Credential={}%2F", escaped(credentials.access_key_id()));
+    String::from_utf8_lossy(&url).contains(&parameter)
 }
 
 struct Signer<'a> {
@@ -152,6 +161,21 @@ mod tests {
         assert!(changes_principal(&settings, true) && !changes_principal(&settings, false));
         settings.role = Some("arn:aws:iam::123456789012:role/tidewire".to_owned());
         assert!(!changes_principal(&settings, true));
+    }
+
+    #[test]
+    fn a_token_identifies_the_credentials_that_signed_it() {
+        let credentials = |id| Credentials::new(id, "made-up-secret", None, None, "test");
+        let signer = Signer {
+            credentials: credentials("MADEUPKEY2"),
+            region: "eu-west-1",
+            time: SystemTime::UNIX_EPOCH,
+        };
+        for token in [signer.msk().unwrap(), signer.rds("db:5432", "app").unwrap()] {
+            let verdicts = ["MADEUPKEY", "MADEUPKEY2", "MADEUPKEY3"]
+                .map(|id| is_signed_with(&token.value, &credentials(id)));
+            assert_eq!(verdicts, [false, true, false]);
+        }
     }
 
     #[test]

@@ -118,10 +118,13 @@ impl<K: PartialEq, T: Clone> CredentialCache<K, T> {
         result
     }
 
-    /// Makes the renewal of the selected credentials due as soon as possible.
-    pub fn renew_early(&self, is_selected: impl Fn(&K) -> bool) {
-        for (_, entry) in lock(&self.entries).iter().filter(|(key, _)| is_selected(key)) {
-            if let Some(state) = lock(&entry.state).as_mut() {
+    /// Makes the renewal of rejected credentials due as soon as possible. `is_rejected` gets the
+    /// current credential, because a slow login can fail after its own has been replaced.
+    pub fn renew_early(&self, is_rejected: impl Fn(&T) -> bool) {
+        for (_, entry) in lock(&self.entries).iter() {
+            if let Some(state) = lock(&entry.state).as_mut()
+                && state.result.as_ref().is_ok_and(|credential| is_rejected(&credential.value))
+            {
                 state.due_at = state.due_at.min(state.requested_at + RETRY_MIN);
             }
         }
@@ -184,8 +187,17 @@ mod tests {
         for (second, issued, expected) in steps {
             assert_eq!(ask(&cache, second, issued), expected, "at {second}");
         }
-        cache.renew_early(|()| true);
-        assert_eq!([151, 152].map(|second| ask(&cache, second, Some(4))), [Some(3), Some(4)]);
+    }
+
+    #[test]
+    fn a_rejected_credential_is_replaced_once() {
+        let cache = CredentialCache::empty();
+        ask(&cache, 0, Some(1));
+        cache.renew_early(|value| *value == 1);
+        assert_eq!([0, 1].map(|second| ask(&cache, second, Some(2))), [Some(1), Some(2)]);
+
+        cache.renew_early(|value| *value == 1);
+        assert_eq!(ask(&cache, 10, Some(3)), Some(2));
     }
 
     #[test]

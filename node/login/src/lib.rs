@@ -18,18 +18,16 @@ pub mod oauth;
 pub use cache::{CredentialCache, ExpiringCredential};
 pub use certificates::ResolvedCertificates;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
-use tidewire_shared::documents::spec::TokenSource;
 use tidewire_shared::{Fault, FaultKind, Secret};
 
 /// A bearer token or a temporary password.
 pub type LoginToken = ExpiringCredential<Secret>;
 
-/// Reports that a server has rejected a token of `source`, so that it is replaced early.
-pub fn report_rejection(source: &TokenSource) {
-    match source {
-        TokenSource::OAuth(settings) => oauth::report_rejection(settings),
-        TokenSource::AwsIam(settings) => aws::report_rejection(settings),
-    }
+/// Reports that a server has rejected `token`, so that it is replaced early. Has no effect if the
+/// token has already been replaced.
+pub fn report_rejection(token: &Secret) {
+    oauth::report_rejection(token);
+    aws::report_rejection(token);
 }
 
 /// Converts a login error's kind from that of a task's target to that of a task's source.

@@ -50,9 +50,8 @@ pub fn token(settings: &OAuth) -> Result<LoginToken, Fault> {
     }
 }
 
-/// Reports that a server has rejected a token, so that it is replaced early.
-pub fn report_rejection(settings: &OAuth) {
-    TOKENS.renew_early(|(other, _)| other == settings);
+pub(crate) fn report_rejection(token: &Secret) {
+    TOKENS.renew_early(|current| current == token);
 }
 
 fn token_from_secret(reference: &SecretRef) -> Result<LoginToken, Fault> {

@@ -41,13 +41,15 @@ impl PasswordSource {
         Ok(Some(token.map_err(at_source)?.value))
     }
 
-    /// Handles the error of a login. If the server has rejected a token, the next login gets a new
-    /// token.
-    pub(crate) fn rejected(&self, fault: Fault) -> Fault {
-        let (Self::Token(source), FaultKind::SourceLogin) = (self, fault.kind) else {
+    /// Handles the error of a login with `password`. If the server has rejected a token, the next
+    /// login gets a new token.
+    pub(crate) fn rejected(&self, password: Option<&Secret>, fault: Fault) -> Fault {
+        let (Self::Token(source), Some(token), FaultKind::SourceLogin) =
+            (self, password, fault.kind)
+        else {
             return fault;
         };
-        tidewire_login::report_rejection(source);
+        tidewire_login::report_rejection(token);
         let hint = match **source {
             TokenSource::OAuth(_) => {
                 "check that the role belongs to the token's identity, and oauth.scope"

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tidewire_login::{ResolvedCertificates, http, oauth};
+use tidewire_login::{LoginToken, ResolvedCertificates, http, oauth};
 use tidewire_shared::documents::spec::SchemaRegistry;
 use tidewire_shared::{Fault, FaultKind, Secret};
 use ureq::Agent;
@@ -78,14 +78,15 @@ impl RegistryHttp {
         path: &str,
         body: Option<&str>,
     ) -> Result<RegistryResponse, Fault> {
-        let authorization = self.authorization()?;
+        let oauth_token = self.settings.oauth.as_ref().map(oauth::token).transpose()?;
+        let authorization = self.authorization(oauth_token.as_ref())?;
         let mut problem = String::new();
         for base in self.settings.url.split(',') {
             let url = format!("{}{path}", base.trim().trim_end_matches('/'));
             problem = match self.send_to(method, &url, body, authorization.as_ref()) {
                 Ok(RegistryResponse { status: 401, .. }) => {
-                    if let Some(settings) = &self.settings.oauth {
-                        oauth::report_rejection(settings);
+                    if let Some(token) = &oauth_token {
+                        tidewire_login::report_rejection(&token.value);
                     }
                     return Err(Fault::new(
                         FaultKind::TargetLogin,
@@ -113,14 +114,11 @@ impl RegistryHttp {
 
     /// Returns the Authorization header. The secret is read for each request, so that a rotated
     /// token is used at once.
-    fn authorization(&self) -> Result<Option<Secret>, Fault> {
-        let SchemaRegistry { user, password, token, oauth, .. } = &self.settings;
-        if let Some(settings) = oauth {
-            return Ok(Some(Secret::new(format!(
-                "Bearer {}",
-                oauth::token(settings)?.value.expose()
-            ))));
+    fn authorization(&self, oauth_token: Option<&LoginToken>) -> Result<Option<Secret>, Fault> {
+        if let Some(token) = oauth_token {
+            return Ok(Some(Secret::new(format!("Bearer {}", token.value.expose()))));
         }
+        let SchemaRegistry { user, password, token, .. } = &self.settings;
         let Some(secret) = password.as_ref().or(token.as_ref()) else { return Ok(None) };
         let secret = tidewire_secret::resolve(secret)?;
         Ok(Some(Secret::new(match user {

@@ -20,6 +20,7 @@ use tidewire_testbed::authority::Authority;
 use tidewire_testbed::servers::identity_provider::{
     Answer, CLIENT_ID, CLIENT_SECRET, IdentityProvider,
 };
+use tidewire_testbed::wait;
 
 /// Accepts the password `secret` of `user`, and the token `token`. Returns the URL.
 fn serve(authority: &Authority) -> String {
@@ -70,9 +71,12 @@ fn password_token_and_certificates_are_used() {
     assert_eq!(check(json!({"token": token})), Ok(()));
 
     let provider = IdentityProvider::start(Duration::from_secs(3_600)).unwrap();
-    provider.state().answer = Answer::Opaque("token".to_owned());
+    provider.state().answer = Answer::Opaque("revoked".to_owned());
     let oauth = json!({"tokenUrl": provider.url, "clientId": CLIENT_ID, "clientSecret": {"value": CLIENT_SECRET}});
-    assert_eq!(check(json!({"oauth": oauth})), Ok(()));
+    assert_eq!(check(json!({"oauth": oauth})).unwrap_err().kind, FaultKind::TargetLogin);
+    provider.state().answer = Answer::Opaque("token".to_owned());
+    wait::until("the next token is used", || check(json!({"oauth": oauth})).is_ok()).unwrap();
+    assert_eq!(provider.state().issued.last().unwrap(), "token");
 
     let rejected = check(json!({"token": {"value": "swordfish"}})).unwrap_err();
     assert!(rejected.kind == FaultKind::TargetLogin && !rejected.to_string().contains("swordfish"));

@@ -157,7 +157,7 @@ async fn log_in_with_token(
     if response.error_code == 0 && response.auth_bytes.is_empty() {
         return Ok(Some(response));
     }
-    tidewire_login::report_rejection(source);
+    tidewire_login::report_rejection(token);
     match (source, response.error_message) {
         // Amazon MSK's message has the ID of the request, and distinguishes a missing permission
         // from an expired token.

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_char};
+use std::sync::Mutex;
 use std::time::SystemTime;
 
 use tidewire_login::LoginToken;
-use tidewire_shared::documents::spec::TokenSource;
+use tidewire_shared::Secret;
 
-use super::{NativeClient, c_string, sys};
+use super::{NativeClient, c_string, lock, sys};
 
 /// What a client's callbacks need to know about its credentials.
 #[derive(Debug)]
 pub(crate) enum ClientLogin {
     /// The credentials are part of the client's properties.
     Fixed,
-    /// The credentials are tokens from this source, passed to [`NativeClient::set_token`].
-    Token(Box<TokenSource>),
+    /// The credentials are tokens. This is the latest from [`NativeClient::set_token`].
+    Token(Mutex<Secret>),
     /// The credentials are Kerberos tickets in the cache of this name.
     TicketCache(#[cfg_attr(not(feature = "kerberos"), expect(dead_code))] CString),
 }
@@ -30,9 +31,10 @@ impl ClientLogin {
         }
     }
 
+    /// Reports the latest token as rejected, because librdkafka does not say which one it has sent.
     pub(super) fn report_rejection(&self) {
-        if let Self::Token(source) = self {
-            tidewire_login::report_rejection(source);
+        if let Self::Token(latest) = self {
+            tidewire_login::report_rejection(&lock(latest));
         }
     }
 }
@@ -73,6 +75,12 @@ impl NativeClient {
                 message.len(),
             )
         };
-        (code == sys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR).then_some(())
+        if code != sys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR {
+            return None;
+        }
+        if let ClientLogin::Token(latest) = &self.state.login {
+            *lock(latest) = token.value.clone();
+        }
+        Some(())
     }
 }

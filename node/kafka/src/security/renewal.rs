@@ -5,7 +5,7 @@
 //! reauthentication, so a renewal does not affect open connections or transactions.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tidewire_shared::documents::spec::Sasl;
@@ -32,7 +32,7 @@ pub(crate) fn log_in(
         None | Some(Sasl::Password(_)) => create(ClientLogin::Fixed),
         Some(Sasl::Token(source)) => {
             let mut current = token::obtain_token(&source, side)?;
-            let client = create(ClientLogin::Token(source.clone()))?;
+            let client = create(ClientLogin::Token(Mutex::new(current.value.clone())))?;
             token::install(&client, &source, &current).map_err(at_side)?;
             repeat(&client, move |client| {
                 let newest = token::obtain_token(&source, side)?;

@@ -16,7 +16,6 @@ mod groups;
 mod late_requests;
 mod manage;
 mod memory_check;
-mod msk_logins;
 mod old_brokers;
 mod old_source;
 mod partition_reader;
@@ -30,6 +29,7 @@ mod source_acls;
 mod source_faults;
 mod target;
 mod three_brokers;
+mod token_logins;
 mod transactions;
 mod unknown_codes;
 

@@ -49,8 +49,8 @@ pub(super) fn get(settings: &AwsIam) -> Result<Credentials, Fault> {
     cached.map(|credentials| credentials.value)
 }
 
-pub(super) fn renew_early(settings: &AwsIam) {
-    CREDENTIALS.renew_early(|(other, _)| other == settings);
+pub(super) fn renew_early(is_rejected: impl Fn(&Credentials) -> bool) {
+    CREDENTIALS.renew_early(is_rejected);
 }
 
 fn access_key(settings: &AwsIam) -> Result<Option<Credentials>, Fault> {

@@ -53,7 +53,7 @@ pub(super) async fn log_in(
     send_startup(wire, login, purpose).await?;
     authenticate(wire, &login.user, password.as_ref())
         .await
-        .map_err(|fault| login.password.rejected(fault))?;
+        .map_err(|fault| login.password.rejected(password.as_ref(), fault))?;
     let mut pid = 0;
     loop {
         match next(wire).await? {

@@ -1,4 +1,4 @@
-//! Tests the failed logins of Amazon MSK against a mock, on both data paths.
+//! Tests failed logins with OAuth and Amazon MSK tokens against a mock, on both data paths.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -12,16 +12,29 @@ use kafka_protocol::messages::{
     ApiKey, ApiVersionsResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
 };
 use kafka_protocol::protocol::Encodable as _;
+use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{KafkaSettings, TransactionalClient, TransactionalProducer};
 use tidewire_kafka_batch::{BatchProducer, LibrdkafkaFallback};
 use tidewire_shared::documents::spec::{
-    AwsIam, KafkaSecurity, KafkaTarget, Sasl, SecurityProtocol, TokenSource,
+    AwsIam, KafkaSecurity, KafkaTarget, OAuth, Sasl, SecurityProtocol, TokenSource,
 };
 use tidewire_shared::{ByteSize, Fault, FaultKind, SecretRef};
+use tidewire_testbed::servers::identity_provider::{CLIENT_ID, CLIENT_SECRET, IdentityProvider};
+use tidewire_testbed::wait;
+
+use crate::wait_for;
 
 type Create = fn(&KafkaSettings) -> Box<dyn TransactionalClient>;
 
 const SASL_AUTHENTICATION_FAILED: i16 = 58;
+const PRODUCERS: [Create; 2] = [
+    |it| Box::new(TransactionalProducer::create(it, "id").expect("a producer")),
+    |it| {
+        Box::new(
+            BatchProducer::create(it, "id", &LibrdkafkaFallback::default()).expect("a producer"),
+        )
+    },
+];
 
 /// Answers the requests that precede a login, and refuses the login.
 fn serve(mut client: TcpStream, reason: &'static str, logins: &AtomicU32) -> io::Result<()> {
@@ -67,7 +80,7 @@ fn serve(mut client: TcpStream, reason: &'static str, logins: &AtomicU32) -> io:
 }
 
 /// Starts a broker that refuses each login. Returns the settings for it, and its count of logins.
-fn refusing_broker(reason: &'static str) -> (KafkaSettings, Arc<AtomicU32>) {
+fn refusing_broker(reason: &'static str, tokens: TokenSource) -> (KafkaSettings, Arc<AtomicU32>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let brokers = vec![listener.local_addr().expect("an address").to_string()];
     let logins = Arc::new(AtomicU32::new(0));
@@ -78,16 +91,9 @@ fn refusing_broker(reason: &'static str) -> (KafkaSettings, Arc<AtomicU32>) {
             thread::spawn(move || serve(client, reason, &counter));
         }
     });
-    let identity = AwsIam {
-        region: "eu-west-1".to_owned(),
-        role: None,
-        access_key_id: Some(SecretRef::Value("MADEUPKEY".to_owned())),
-        secret_access_key: Some(SecretRef::Value("made-up-secret".to_owned())),
-        session_token: None,
-    };
     let security = KafkaSecurity {
         protocol: SecurityProtocol::SaslPlaintext,
-        sasl: Some(Sasl::Token(Box::new(TokenSource::AwsIam(identity)))),
+        sasl: Some(Sasl::Token(Box::new(tokens))),
         ..KafkaSecurity::default()
     };
     let target = KafkaTarget { brokers, security, ..KafkaTarget::default() };
@@ -95,18 +101,17 @@ fn refusing_broker(reason: &'static str) -> (KafkaSettings, Arc<AtomicU32>) {
 }
 
 /// Returns the error of each path's producer, and how many logins it tried per second.
-fn refusals(reason: &'static str) -> [(Fault, f64); 2] {
-    let producers: [Create; 2] = [
-        |it| Box::new(TransactionalProducer::create(it, "id").expect("a producer")),
-        |it| {
-            Box::new(
-                BatchProducer::create(it, "id", &LibrdkafkaFallback::default())
-                    .expect("a producer"),
-            )
-        },
-    ];
-    producers.map(|producer| {
-        let ((settings, logins), started) = (refusing_broker(reason), Instant::now());
+fn msk_refusals(reason: &'static str) -> [(Fault, f64); 2] {
+    let identity = AwsIam {
+        region: "eu-west-1".to_owned(),
+        role: None,
+        access_key_id: Some(SecretRef::Value("MADEUPKEY".to_owned())),
+        secret_access_key: Some(SecretRef::Value("made-up-secret".to_owned())),
+        session_token: None,
+    };
+    PRODUCERS.map(|producer| {
+        let (settings, logins) = refusing_broker(reason, TokenSource::AwsIam(identity.clone()));
+        let started = Instant::now();
         let fault = producer(&settings).init(Duration::from_secs(10)).expect_err("refused");
         let logins = f64::from(logins.load(Ordering::Relaxed));
         (fault, logins / started.elapsed().as_secs_f64())
@@ -115,7 +120,7 @@ fn refusals(reason: &'static str) -> [(Fault, f64); 2] {
 
 #[test]
 fn connection_rate_limit_is_no_wrong_login_and_is_retried_slowly() {
-    for (fault, logins_per_second) in refusals("[c4c1210b]: Too many connects") {
+    for (fault, logins_per_second) in msk_refusals("[c4c1210b]: Too many connects") {
         assert_eq!(fault.kind, FaultKind::TargetUnreachable, "{fault:?}");
         assert!(fault.message.contains("Too many connects"), "{fault:?}");
         assert!(logins_per_second < 1.5, "{logins_per_second}");
@@ -124,8 +129,41 @@ fn connection_rate_limit_is_no_wrong_login_and_is_retried_slowly() {
 
 #[test]
 fn refused_login_has_the_reason_of_the_broker() {
-    for (fault, _) in refusals("[7d0ab893]: Access denied") {
+    for (fault, _) in msk_refusals("[7d0ab893]: Access denied") {
         assert_eq!(fault.kind, FaultKind::TargetLogin, "{fault:?}");
         assert!(fault.message.contains("[7d0ab893]: Access denied"), "{fault:?}");
     }
+}
+
+/// Starts a broker that refuses each token of the provider.
+fn refused_provider() -> (KafkaSettings, IdentityProvider) {
+    let provider = IdentityProvider::start(Duration::from_secs(3_600)).expect("a provider");
+    let oauth = OAuth {
+        token_url: Some(provider.url.clone()),
+        client_id: Some(CLIENT_ID.to_owned()),
+        client_secret: Some(SecretRef::Value(CLIENT_SECRET.to_owned())),
+        ..OAuth::default()
+    };
+    (refusing_broker("invalid_token", TokenSource::OAuth(oauth)).0, provider)
+}
+
+#[test]
+fn the_token_of_a_refused_producer_is_replaced() {
+    for producer in PRODUCERS {
+        let (settings, provider) = refused_provider();
+        wait_for("a second token", wait::TIMEOUT, || {
+            producer(&settings).init(Duration::from_secs(10)).expect_err("refused");
+            (provider.state().issued.len() >= 2).then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_client_also_reports_the_rejection_of_a_later_token() {
+    let (settings, provider) = refused_provider();
+    let admin = KafkaAdmin::new(&settings).expect("a client");
+    wait_for("a third token", wait::TIMEOUT, || {
+        admin.count_brokers(Duration::from_secs(1)).expect_err("refused");
+        (provider.state().issued.len() >= 3).then_some(())
+    });
 }
