@@ -135,7 +135,10 @@ impl<'e> Victim<'e> {
         let policy = self.kafka.config_overrides(&topic)?.remove(CLEANUP_POLICY);
         self.kafka.alter_topic_config(&topic, &[(CLEANUP_POLICY, Some("compact,delete"))])?;
         for (partition, end) in ends {
-            self.kafka.delete_records(&topic, partition, end / 2)?;
+            // The broker applies the policy some time after the controller has accepted it.
+            wait::until("the records are deleted", || {
+                self.kafka.delete_records(&topic, partition, end / 2).map(Some)
+            })?;
         }
         self.kafka.alter_topic_config(&topic, &[(CLEANUP_POLICY, policy.as_deref())])
     }
