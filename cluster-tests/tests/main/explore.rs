@@ -104,6 +104,11 @@ fn former_key_of_a_flattened_update_is_no_unexplained_difference() -> Result<()>
 }
 
 #[test]
+fn rows_of_a_task_that_has_left_the_topic_are_no_unexplained_difference() -> Result<()> {
+    run_clean(&[include_str!("explore/former-writer.txt").parse()?])
+}
+
+#[test]
 fn ddl_reveals_nothing_and_no_topic_inherits_compaction() -> Result<()> {
     let scripts = [
         include_str!("explore/rename-excluded.txt"),

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use encode::{RowEncoder, RowFormat};
+use foreign::ForeignRowCheck;
 pub(crate) use periodic::PeriodicCheck;
 pub(crate) use repair::{KeyFile, RepairComparison, RepairInput};
 pub(crate) use requests::RequestedDifferences;
@@ -52,7 +53,7 @@ use tidewire_postgres::{SourceConnector, Sql, catalog};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::documents::spec::{KeyChange, PostgresTask, TableName};
-use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TableOid, TablePositions};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, ShardId, TableOid, TablePositions};
 pub(crate) use truncate::{TopicRows, TruncateReader};
 
 use super::publication::SourceObjects;
@@ -74,6 +75,7 @@ pub(crate) fn start(
     let shard = first_shard(&order.task_id)?;
     let source = source(cluster, &task, &shard)?;
     let settings = KafkaSettings::new(&task.target, task.limits.record_bytes)?;
+    let cluster = cluster.clone();
 
     verification::start(id, async move |verification: &VerificationState| {
         verification.progress("connecting".to_owned())?;
@@ -101,11 +103,13 @@ pub(crate) fn start(
             verdicts: VerdictWriter::of(&shard, id),
         };
 
-        Box::pin(run.compare_all(&settings)).await.map_err(|fault| match fault.kind {
-            FaultKind::TargetDenied => {
-                fault.remedy("grant the task's user Describe and Read on its target topics")
+        Box::pin(run.compare_all(&cluster, &shard, &settings)).await.map_err(|fault| {
+            match fault.kind {
+                FaultKind::TargetDenied => {
+                    fault.remedy("grant the task's user Describe and Read on its target topics")
+                }
+                _ => fault.of_task(&task.name),
             }
-            _ => fault.of_task(&task.name),
         })
     })
 }
@@ -134,13 +138,19 @@ struct TableVerification<'a> {
 type TablesByTopic = BTreeMap<String, Vec<VerifiedTable>>;
 
 impl TableVerification<'_> {
-    async fn compare_all(&mut self, settings: &KafkaSettings) -> Result<(), Fault> {
+    async fn compare_all(
+        &mut self,
+        cluster: &ClusterId,
+        shard: &ShardId,
+        settings: &KafkaSettings,
+    ) -> Result<(), Fault> {
         let by_topic = self.select()?;
         self.verification.set_total(by_topic.values().map(Vec::len).sum());
         let target = TargetCluster::new(settings)?;
         let sizes = self.sizes(&target, &by_topic).await?;
         for group in into_groups(by_topic, &sizes) {
-            self.report(&target, group).await?;
+            self.report(&target, group, ForeignRowCheck::new(self.task, cluster, shard, settings))
+                .await?;
         }
         Ok(())
     }
@@ -173,6 +183,7 @@ impl TableVerification<'_> {
         &mut self,
         target: &TargetCluster<'_>,
         mut group: TablesByTopic,
+        mut foreign: ForeignRowCheck<'_>,
     ) -> Result<(), Fault> {
         let state = match &self.verdicts {
             Some(verdicts) => Some(verdicts.begin(group.values_mut().flatten()).await),
@@ -186,6 +197,11 @@ impl TableVerification<'_> {
             let tables = group.values_mut().filter(|tables| is_comparable(tables));
             // `task verify` reports only the tallies, so it ignores the single differences.
             self.compare(target, &windows, tables, &mut |_, _| Ok(())).await?;
+            for (topic, tables) in &mut group {
+                for table in tables {
+                    foreign.note_foreign_rows(topic, table)?;
+                }
+            }
         }
 
         if let Some((verdicts, state)) = self.verdicts.as_ref().zip(state) {

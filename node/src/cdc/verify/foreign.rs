@@ -1,33 +1,35 @@
-//! Keeps repairs and truncates from deleting the rows of other writers.
+//! Keeps the rows of other writers from being deleted, and from counting as differences.
 
 use std::collections::BTreeMap;
 
 use tidewire_cdc::checks::verify::{Caveat, Correction};
-use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_delivery::writers::{ForeignRecords, WritingShards};
 use tidewire_kafka::KafkaSettings;
-use tidewire_shared::Fault;
-use tidewire_shared::documents::spec::PostgresTask;
+use tidewire_shared::documents::spec::{Delivery, PostgresTask};
+use tidewire_shared::{ClusterId, Fault, ShardId};
 
+use super::table::VerifiedTable;
 use crate::runtime::writers;
 
-pub(super) struct DeleteCheck<'a> {
+pub(super) struct ForeignRowCheck<'a> {
     task: &'a PostgresTask,
-    owner: &'a SessionOwner,
+    cluster: &'a ClusterId,
+    shard: &'a ShardId,
     target: &'a KafkaSettings,
-    /// The writers of the target, read at the first delete. The topics have been read by then, so
-    /// none of their writers is missed.
+    /// The writers of the target, read at the first extra row. The topics have been read by then,
+    /// so none of their writers is missed.
     writers: Option<WritingShards>,
     foreign: BTreeMap<String, ForeignRecords>,
 }
 
-impl<'a> DeleteCheck<'a> {
+impl<'a> ForeignRowCheck<'a> {
     pub(super) fn new(
         task: &'a PostgresTask,
-        owner: &'a SessionOwner,
+        cluster: &'a ClusterId,
+        shard: &'a ShardId,
         target: &'a KafkaSettings,
     ) -> Self {
-        Self { task, owner, target, writers: None, foreign: BTreeMap::new() }
+        Self { task, cluster, shard, target, writers: None, foreign: BTreeMap::new() }
     }
 
     /// Withdraws a delete if the row's last record in `topic` may be another writer's.
@@ -37,15 +39,7 @@ impl<'a> DeleteCheck<'a> {
             return Ok(());
         }
 
-        let SessionOwner { cluster, shard, .. } = self.owner;
-        let writers = match &self.writers {
-            Some(writers) => writers,
-            None => self.writers.insert(writers::read(self.target, cluster, &shard.task)?),
-        };
-        let foreign = self
-            .foreign
-            .entry(topic.to_owned())
-            .or_insert_with(|| writers.foreign_records(topic, self.task.replaces_debezium()));
+        let foreign = self.foreign_records(topic)?;
         if foreign.contains(partition, offset) {
             *correction = Correction::Keep(match foreign {
                 ForeignRecords::Before(_) => Caveat::EarlierRow,
@@ -53,5 +47,33 @@ impl<'a> DeleteCheck<'a> {
             });
         }
         Ok(())
+    }
+
+    /// Adds a caveat to a table that has only been counted, if any of its extra rows may be another
+    /// task's. Only an exactly-once task has the position record that tells.
+    pub(super) fn note_foreign_rows(
+        &mut self,
+        topic: &str,
+        table: &mut VerifiedTable,
+    ) -> Result<(), Fault> {
+        if table.tally.as_ref().is_some_and(|tally| tally.extra > 0)
+            && self.task.delivery == Delivery::ExactlyOnce
+            && !self.task.snapshot.delete_foreign_rows
+            && *self.foreign_records(topic)? == ForeignRecords::Anywhere
+        {
+            table.caveats.push(Caveat::ForeignRow);
+        }
+        Ok(())
+    }
+
+    fn foreign_records(&mut self, topic: &str) -> Result<&ForeignRecords, Fault> {
+        let writers = match &self.writers {
+            Some(writers) => writers,
+            None => {
+                self.writers.insert(writers::read(self.target, self.cluster, &self.shard.task)?)
+            }
+        };
+        let foreign = self.foreign.entry(topic.to_owned());
+        Ok(foreign.or_insert_with(|| writers.foreign_records(topic, self.task.replaces_debezium())))
     }
 }

@@ -14,7 +14,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, TablePositions, VerdictKi
 use tidewire_supervisor::fault_point;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
-use super::foreign::DeleteCheck;
+use super::foreign::ForeignRowCheck;
 use super::repair::{RepairInput, ended, try_result};
 use super::{
     ComparisonWindow, TableVerification, TablesByTopic, TargetCluster, VerifiedTable, comparable,
@@ -87,7 +87,7 @@ pub(super) struct ScheduledRun<'a> {
     /// The state of the task's tables when the comparison began.
     pub(super) state: &'a TablePositions,
     pub(super) target: TargetCluster<'a>,
-    deletes: DeleteCheck<'a>,
+    deletes: ForeignRowCheck<'a>,
 }
 
 impl<'a> ScheduledRun<'a> {
@@ -101,7 +101,12 @@ impl<'a> ScheduledRun<'a> {
             input,
             state,
             target: TargetCluster::new(&input.target)?.in_slices_of(SLICE.rows),
-            deletes: DeleteCheck::new(&input.task, &input.owner, &input.target),
+            deletes: ForeignRowCheck::new(
+                &input.task,
+                &input.owner.cluster,
+                &input.owner.shard,
+                &input.target,
+            ),
         })
     }
 
@@ -118,7 +123,7 @@ impl<'a> ScheduledRun<'a> {
         if findings.keys().copied().any(is_suspect) {
             // Another task may have written its first position since the writers were read.
             let RepairInput { task, owner, target, .. } = self.input;
-            self.deletes = DeleteCheck::new(task, owner, target);
+            self.deletes = ForeignRowCheck::new(task, &owner.cluster, &owner.shard, target);
             let repeated = Box::pin(self.findings(&is_suspect)).await?;
             findings.extend(repeated);
         }
@@ -283,7 +288,7 @@ impl<'a> ScheduledRun<'a> {
 /// Collects the differences of a scheduled comparison as evidence about their tables.
 struct EvidenceCollector<'a, 'run> {
     rules: &'a TaskTables,
-    deletes: &'a mut DeleteCheck<'run>,
+    deletes: &'a mut ForeignRowCheck<'run>,
     evidence: &'a mut BTreeMap<TableOid, TableEvidence>,
 }
 

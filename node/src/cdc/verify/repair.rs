@@ -22,7 +22,7 @@ use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, TableOid, TablePositions};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::foreign::DeleteCheck;
+use super::foreign::ForeignRowCheck;
 use super::item_file::{ItemFile, ItemWriter};
 use super::{ComparisonMode, TableVerification, TargetCluster, VerifiedTable, is_comparable};
 use crate::cdc::publication::SourceObjects;
@@ -335,13 +335,18 @@ async fn compare(
 struct RepairCollector<'a> {
     input: &'a RepairInput,
     topic: &'a str,
-    deletes: DeleteCheck<'a>,
+    deletes: ForeignRowCheck<'a>,
     collected: BTreeMap<TableOid, Collected>,
 }
 
 impl<'a> RepairCollector<'a> {
     fn new(input: &'a RepairInput, topic: &'a str) -> Self {
-        let deletes = DeleteCheck::new(&input.task, &input.owner, &input.target);
+        let deletes = ForeignRowCheck::new(
+            &input.task,
+            &input.owner.cluster,
+            &input.owner.shard,
+            &input.target,
+        );
         Self { input, topic, deletes, collected: BTreeMap::new() }
     }
 

@@ -17,7 +17,7 @@ use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, FaultKind, TableOid, TablePositions};
 use tokio_util::sync::CancellationToken;
 
-use super::foreign::DeleteCheck;
+use super::foreign::ForeignRowCheck;
 use super::item_file::{ItemFile, ItemWriter};
 use super::target::{ComparisonProgress, ComparisonWindow, TargetCluster};
 use super::topic::TopicComparison;
@@ -94,7 +94,12 @@ impl TruncateReader {
                 &check,
             )?;
 
-            let mut deletes = DeleteCheck::new(&self.task, &self.owner, &self.target);
+            let mut deletes = ForeignRowCheck::new(
+                &self.task,
+                &self.owner.cluster,
+                &self.owner.shard,
+                &self.target,
+            );
             for (topic, comparison) in group.iter().zip(comparisons) {
                 found.add(comparison, &by_topic[topic], &mut deletes, &check)?;
             }
@@ -165,7 +170,7 @@ impl Found {
         &mut self,
         comparison: TopicComparison,
         tables: &[&TruncatedTable],
-        deletes: &mut DeleteCheck<'_>,
+        deletes: &mut ForeignRowCheck<'_>,
         check: ComparisonProgress<'_>,
     ) -> Result<(), Fault> {
         let topic = comparison.window.topic.clone();

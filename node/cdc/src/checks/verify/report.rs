@@ -295,6 +295,7 @@ impl TableTally {
             }
             Caveat::EarlyDeletion | Caveat::HiddenKeyChanges => false,
             Caveat::ChildRows | Caveat::SharedKey => differences == 0,
+            Caveat::ForeignRow => self.extra > 0 && differences == self.extra,
             _ => differences > 0,
         }
     }
