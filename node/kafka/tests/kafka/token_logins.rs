@@ -22,8 +22,6 @@ use tidewire_shared::{ByteSize, Fault, FaultKind, SecretRef};
 use tidewire_testbed::servers::identity_provider::{CLIENT_ID, CLIENT_SECRET, IdentityProvider};
 use tidewire_testbed::wait;
 
-use crate::wait_for;
-
 type Create = fn(&KafkaSettings) -> Box<dyn TransactionalClient>;
 
 const SASL_AUTHENTICATION_FAILED: i16 = 58;
@@ -151,10 +149,11 @@ fn refused_provider() -> (KafkaSettings, IdentityProvider) {
 fn the_token_of_a_refused_producer_is_replaced() {
     for producer in PRODUCERS {
         let (settings, provider) = refused_provider();
-        wait_for("a second token", wait::TIMEOUT, || {
+        wait::until("a second token", || {
             producer(&settings).init(Duration::from_secs(10)).expect_err("refused");
-            (provider.state().issued.len() >= 2).then_some(())
-        });
+            provider.state().issued.len() >= 2
+        })
+        .expect("a second token");
     }
 }
 
@@ -162,8 +161,9 @@ fn the_token_of_a_refused_producer_is_replaced() {
 fn a_client_also_reports_the_rejection_of_a_later_token() {
     let (settings, provider) = refused_provider();
     let admin = KafkaAdmin::new(&settings).expect("a client");
-    wait_for("a third token", wait::TIMEOUT, || {
+    wait::until("a third token", || {
         admin.count_brokers(Duration::from_secs(1)).expect_err("refused");
-        (provider.state().issued.len() >= 3).then_some(())
-    });
+        provider.state().issued.len() >= 3
+    })
+    .expect("a third token");
 }

@@ -101,12 +101,7 @@ impl<'a> ScheduledRun<'a> {
             input,
             state,
             target: TargetCluster::new(&input.target)?.in_slices_of(SLICE.rows),
-            deletes: ForeignRowCheck::new(
-                &input.task,
-                &input.owner.cluster,
-                &input.owner.shard,
-                &input.target,
-            ),
+            deletes: input.foreign_row_check(),
         })
     }
 
@@ -122,8 +117,7 @@ impl<'a> ScheduledRun<'a> {
         };
         if findings.keys().copied().any(is_suspect) {
             // Another task may have written its first position since the writers were read.
-            let RepairInput { task, owner, target, .. } = self.input;
-            self.deletes = ForeignRowCheck::new(task, &owner.cluster, &owner.shard, target);
+            self.deletes = self.input.foreign_row_check();
             let repeated = Box::pin(self.findings(&is_suspect)).await?;
             findings.extend(repeated);
         }

@@ -67,6 +67,10 @@ impl RepairInput {
             verdicts: None,
         }
     }
+
+    pub(super) fn foreign_row_check(&self) -> ForeignRowCheck<'_> {
+        ForeignRowCheck::new(&self.task, &self.owner.cluster, &self.owner.shard, &self.target)
+    }
 }
 
 /// A comparison on its own thread. Dropping it stops the thread.
@@ -341,12 +345,7 @@ struct RepairCollector<'a> {
 
 impl<'a> RepairCollector<'a> {
     fn new(input: &'a RepairInput, topic: &'a str) -> Self {
-        let deletes = ForeignRowCheck::new(
-            &input.task,
-            &input.owner.cluster,
-            &input.owner.shard,
-            &input.target,
-        );
+        let deletes = input.foreign_row_check();
         Self { input, topic, deletes, collected: BTreeMap::new() }
     }
 
