@@ -24,7 +24,7 @@ COPY --from=build /out/tidewire /usr/local/bin/tidewire
 LABEL org.opencontainers.image.title="Tidewire"
 LABEL org.opencontainers.image.description="Exactly-once replication from PostgreSQL and Kafka into Kafka"
 LABEL org.opencontainers.image.licenses="Apache-2.0"
-LABEL org.opencontainers.image.version="0.7.0"
+LABEL org.opencontainers.image.version="0.8.0"
 USER 10001:10001
 ENV TIDEWIRE_COORDINATOR_HTTP_LISTEN=0.0.0.0:7480
 ENV TIDEWIRE_NODE_HTTP_LISTEN=0.0.0.0:7481

@@ -15,7 +15,7 @@ use crate::documents::spec::{
 /// The version of release 0.1.0, which reports none.
 pub const OLDEST: u32 = 1;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 7;
+pub const NEWEST: u32 = 8;
 /// The release of this build.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// The gRPC metadata key under which a member reports [`NEWEST`] when it registers or joins.

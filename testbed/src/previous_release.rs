@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use crate::process;
 use crate::servers::cache::Cache;
 
-/// The commit of release 0.6.0.
-const COMMIT: &str = "e1bcf41e724eb782a9a05388d8df0a945d98d620";
+/// The commit of release 0.7.0.
+const COMMIT: &str = "a69b41353be13ca99d4c4c6ca7717154829b7ac9";
 const OVERRIDE: &str = "TIDEWIRE_PREVIOUS_BIN";
 
 /// Returns `TIDEWIRE_PREVIOUS_BIN` if set, and otherwise a cached build of the previous release.

@@ -199,6 +199,7 @@ mod tests {
             (CommandKind::RaiseClusterVersion { version: 5 }, 11),
             (CommandKind::RaiseClusterVersion { version: 6 }, 12),
             (CommandKind::RaiseClusterVersion { version: 7 }, 13),
+            (CommandKind::RaiseClusterVersion { version: 8 }, 14),
         ] {
             apply(&mut state, &RaftCommand::internal(WallTime::default(), kind)).expect("done");
             let bytes = encode_state(&state).expect("encode");

@@ -54,8 +54,8 @@ impl Upgrade<'_> {
         self.upgrade("c1")?;
         self.upgrade("c2")?;
         self.make_leader("c1")?;
-        ensure!(self.version_and_pending()? == json!([6, true]));
-        self.ensure_refused(FINALIZE, "coordinator c3 supports only version 6")?;
+        ensure!(self.version_and_pending()? == json!([7, true]));
+        self.ensure_refused(FINALIZE, "coordinator c3 supports only version 7")?;
         let file = self.task.cluster.file(local_copy(&self.task.kafka, "written-by-new", ""));
         self.new_json(&format!("task apply -f {file}"))?;
 
@@ -83,11 +83,11 @@ impl Upgrade<'_> {
         self.task.cluster.wait_for_leader(Some("c3"))?;
         self.ensure_refused(FINALIZE, "the version of coordinator c3 is unknown")?;
         self.restart("c3")?;
-        ensure!(self.version_and_pending()? == json!([6, true]));
+        ensure!(self.version_and_pending()? == json!([7, true]));
         for raised in [true, false] {
-            ensure!(self.new_json(FINALIZE)? == json!({"clusterVersion": 7, "raised": raised}));
+            ensure!(self.new_json(FINALIZE)? == json!({"clusterVersion": 8, "raised": raised}));
         }
-        ensure!(self.version_and_pending()? == json!([7, false]));
+        ensure!(self.version_and_pending()? == json!([8, false]));
         self.run_without("node-1")
     }
 
@@ -96,7 +96,7 @@ impl Upgrade<'_> {
         cluster.replace_binary("c3", &self.old)?;
         cluster.wait_for_exit("c3")?;
         let log = process::tail(&cluster.folder().join("c3.restarted.log"), 2_000);
-        ensure!(log.contains("written in format 13"), "{log}");
+        ensure!(log.contains("written in format 14"), "{log}");
         cluster.restart_with("c3", &self.new)?;
         self.settle()
     }

@@ -73,7 +73,8 @@ pub struct StateV10(ClusterState, BTreeMap<TaskId, Arc<TableSummary>>);
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV12(StateV10, BTreeMap<TaskId, u64>);
 
-/// Format 13: adds the verdicts and cutovers of copies. Written at cluster version 7.
+/// Format 13: adds the verdicts and cutovers of copies. Written at cluster version 7, and as format
+/// 14 at version 8.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV13(StateV12, SharedMap<TaskId, CopyVerdicts>, BTreeMap<TaskId, u64>);
 

@@ -26,8 +26,8 @@ use crate::raft::types::{
 use crate::raft::{AddressedMessage, CoordinatorIdentity, RaftMember, codec};
 
 /// The fixture directory of each release, oldest first.
-pub(super) const RELEASES: [&str; 7] =
-    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
+pub(super) const RELEASES: [&str; 8] =
+    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
 const HEADER_BYTES: usize = 14;
 
 fn path(release: &str, name: &str) -> PathBuf {
@@ -149,6 +149,9 @@ fn writable_state_formats_are_written_unchanged() {
     let (v13, bytes) = read_state("0.7.0", 13);
     assert!(codec::encode_state(&v13).expect("encode") == bytes);
     assert_eq!(v13, replay("0.7.0"));
+    let (v14, bytes) = read_state("0.8.0", 14);
+    assert!(codec::encode_state(&v14).expect("encode") == bytes);
+    assert_eq!(v14, replay("0.8.0"));
 }
 
 #[test]

@@ -12,8 +12,8 @@ use tidewire_testbed::wait::TIMEOUT;
 use super::{Release, helm};
 use crate::deployment::{promtool, text};
 
-/// The commit of release 0.6.0.
-const PREVIOUS_CHART: &str = "e1bcf41e724eb782a9a05388d8df0a945d98d620";
+/// The commit of release 0.7.0.
+const PREVIOUS_CHART: &str = "a69b41353be13ca99d4c4c6ca7717154829b7ac9";
 /// The commit of release 0.2.0, whose values `--reuse-values` carries through every later upgrade.
 const OLDEST_CHART: &str = "ca9f26ed983a117d262ff3e50f257e0dcb5325fe";
 
