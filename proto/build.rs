@@ -28,6 +28,17 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     ];
     let builder =
         boxed.iter().fold(tonic_prost_build::configure(), |builder, field| builder.boxed(field));
+    // Order the maps of documents. Equal requests then have equal encodings, by which the
+    // coordinators recognize a retry.
+    let ordered = [
+        "KafkaEndpoint.properties",
+        "KafkaSource.properties",
+        "KafkaTarget.properties",
+        "NewTopics.configs",
+        "CreateTopics.configs",
+        "Rename.columns",
+    ];
+    let builder = ordered.iter().fold(builder, |builder, field| builder.btree_map(field));
     builder.compile_fds(descriptors)?;
     Ok(())
 }

@@ -7,6 +7,7 @@ pub(crate) mod access;
 pub(crate) mod admin;
 pub(crate) mod cluster;
 mod context;
+mod idempotency;
 pub(crate) mod protocol;
 mod relay;
 mod resource;

@@ -73,11 +73,7 @@ pub(crate) fn invalid(object: &str, message: &str, remedy: impl Into<Remedy>) ->
 
 /// The request ID belongs to a different request.
 pub(crate) fn request_id_reused() -> Status {
-    invalid(
-        "request_id",
-        "already used for a different request",
-        "use a unique request_id for each request",
-    )
+    rejected(&CommandRejection::request_id_reused())
 }
 
 /// The object's current state does not allow the request.

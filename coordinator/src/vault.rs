@@ -122,6 +122,13 @@ impl Vault {
         used.or_else(|| listed.first()).cloned()
     }
 
+    /// Returns every key in memory, beginning with [`Self::key_in_use`].
+    pub(crate) fn known_keys(&self, state: &ClusterState) -> Vec<SealKey> {
+        let in_use = self.key_in_use(state);
+        let keys = self.keys();
+        in_use.iter().chain(&keys.listed).chain(&keys.removed).cloned().collect()
+    }
+
     /// Locks out other writers of secrets, so that no secret is sealed with the old key during a
     /// reseal.
     pub(crate) async fn lock_writes(&self) -> tokio::sync::MutexGuard<'_, ()> {

@@ -151,6 +151,8 @@ impl Feature {
     pub const SPLIT_POSITIONS: Self = Self { version: 7, name: "storing positions in parts" };
     /// The command that records the cutover of a whole copy.
     pub const RECORD_CUTOVER: Self = Self { version: 7, name: "recording a complete cutover" };
+    /// The command that binds a request ID to the content of its request.
+    pub const REQUEST_DIGESTS: Self = Self { version: 8, name: "refusing a reused request ID" };
 }
 
 impl fmt::Display for Feature {

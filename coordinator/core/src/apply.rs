@@ -174,6 +174,7 @@ fn dispatch(state: &mut ClusterState, command: &RaftCommand) -> ApplyResult {
             Ok(activity::edit_verdicts(state, task, |verdicts| verdicts.dismiss(Some(topics))))
         }
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
+        CommandKind::ClaimRequestId { id, digest } => state.requests.claim(id, *digest),
         CommandKind::RecordAction { .. } => Ok(CommandOutcome::Done),
         CommandKind::RecordClusters { task, clusters } => {
             lifecycle::record_clusters(state, task, clusters)

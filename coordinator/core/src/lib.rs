@@ -43,7 +43,7 @@ pub use state::outcome::{CommandOutcome, CommandRejection, RejectionCode};
 pub use state::query::secrets::SecretUsers;
 pub use state::query::snapshot_request::TableWork;
 pub use state::registered::RegisteredResource;
-pub use state::request::RequestId;
+pub use state::request::{RequestDigest, RequestId};
 pub use state::table_summary::TableSummary;
 pub use state::task::action::{TaskAction, allowed_actions};
 pub use state::task::generation::{Generation, StoredRetiredShard};

@@ -34,26 +34,26 @@ pub(crate) struct AdminApi(pub(crate) ApiContext);
 leader_service! {
     AdminService for AdminApi via AdminServiceClient;
     unary {
-        Write apply_documents(pb::ApplyDocumentsRequest) -> pb::ApplyDocumentsResponse =
+        Keyed apply_documents(pb::ApplyDocumentsRequest) -> pb::ApplyDocumentsResponse =
             document::apply;
         Read check_documents(pb::CheckDocumentsRequest) -> pb::CheckDocumentsResponse = document::check;
         Read get_task_document(pb::GetTaskRequest) -> pb::GetTaskDocumentResponse = document::of_task;
         Read import_configuration(pb::ImportConfigurationRequest) -> pb::ImportConfigurationResponse =
             document::import;
-        Write apply_task(pb::ApplyTaskRequest) -> pb::ApplyTaskResponse = control::apply;
+        Keyed apply_task(pb::ApplyTaskRequest) -> pb::ApplyTaskResponse = control::apply;
         Read precheck_task(pb::PrecheckTaskRequest) -> pb::PrecheckTaskResponse = inspect::precheck;
-        Write start_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Start;
-        Write pause_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Pause;
-        Write resume_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Resume;
-        Write pause_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, Some(TopicHold::Paused);
-        Write resume_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, None;
+        Keyed start_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Start;
+        Keyed pause_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Pause;
+        Keyed resume_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Resume;
+        Keyed pause_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, Some(TopicHold::Paused);
+        Keyed resume_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, None;
         Read list_copy_topics(ListCopyTopicsRequest) -> ListCopyTopicsResponse = copy_topics::list;
         Read list_copy_groups(ListCopyGroupsRequest) -> ListCopyGroupsResponse =
             cutover::survey::list;
         Write cut_over_task(CutOverTaskRequest) -> CutOverTaskResponse = cutover::step;
         Read translate_offsets(TranslateOffsetsRequest) -> TranslateOffsetsResponse = translate::run;
-        Write terminate_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Terminate;
-        Write delete_task(pb::TaskRequest) -> pb::DeleteTaskResponse = control::delete;
+        Keyed terminate_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Terminate;
+        Keyed delete_task(pb::TaskRequest) -> pb::DeleteTaskResponse = control::delete;
         Read get_task(pb::GetTaskRequest) -> pb::TaskResponse = control::get;
         Read get_source_end(pb::GetTaskRequest) -> SourceEnd = inspect::source_end;
         Read task_history(pb::GetTaskRequest) -> pb::TaskHistoryResponse = lifecycle::history;
@@ -63,22 +63,22 @@ leader_service! {
         Read get_consumer_definitions(GetConsumerDefinitionsRequest) -> GetConsumerDefinitionsResponse =
             consumer::definitions;
         Read compare_task(CompareTaskRequest) -> CompareTaskResponse = tail::compare;
-        Write rewind_task(pb::RewindTaskRequest) -> pb::RewindTaskResponse = rewind::rewind;
-        Write recover_task(pb::RecoverTaskRequest) -> pb::RecoverTaskResponse = recover::recover;
+        Keyed rewind_task(pb::RewindTaskRequest) -> pb::RewindTaskResponse = rewind::rewind;
+        Keyed recover_task(pb::RecoverTaskRequest) -> pb::RecoverTaskResponse = recover::recover;
         Write release_slot(pb::GetTaskRequest) -> pb::TaskResponse = release::release_slot;
         Read count_backlog(pb::GetTaskRequest) -> Backlog = release::count_backlog;
-        Write rename_task(pb::RenameTaskRequest) -> pb::TaskResponse = control::rename;
+        Keyed rename_task(pb::RenameTaskRequest) -> pb::TaskResponse = control::rename;
         Write declare_files(pb::DeclareFilesRequest) -> pb::DeclareFilesResponse = files::declare;
-        Write snapshot_task(pb::SnapshotTaskRequest) -> pb::TaskResponse = snapshot::request;
-        Write repair_task(pb::RepairTaskRequest) -> pb::RepairTaskResponse = snapshot::repair;
-        Write move_task(pb::MoveTaskRequest) -> pb::TaskResponse = lifecycle::move_task;
-        Write forget_leftovers(pb::TaskRequest) -> pb::ForgetLeftoversResponse =
+        Keyed snapshot_task(pb::SnapshotTaskRequest) -> pb::TaskResponse = snapshot::request;
+        Keyed repair_task(pb::RepairTaskRequest) -> pb::RepairTaskResponse = snapshot::repair;
+        Keyed move_task(pb::MoveTaskRequest) -> pb::TaskResponse = lifecycle::move_task;
+        Keyed forget_leftovers(pb::TaskRequest) -> pb::ForgetLeftoversResponse =
             lifecycle::forget_leftovers;
-        Write remove_node(pb::NodeRequest) -> pb::RemoveNodeResponse = status::remove_node;
+        Keyed remove_node(pb::NodeRequest) -> pb::RemoveNodeResponse = status::remove_node;
         Read list_tasks(pb::ListTasksRequest) -> pb::ListTasksResponse = control::list;
-        Write apply_connection(pb::ApplyConnectionRequest) -> pb::ApplyConnectionResponse =
+        Keyed apply_connection(pb::ApplyConnectionRequest) -> pb::ApplyConnectionResponse =
             connection::apply;
-        Write delete_connection(pb::ConnectionRequest) -> pb::DeleteConnectionResponse =
+        Keyed delete_connection(pb::ConnectionRequest) -> pb::DeleteConnectionResponse =
             connection::delete;
         Read get_connection(pb::GetConnectionRequest) -> pb::ConnectionResponse = connection::get;
         Read list_connections(pb::ListConnectionsRequest) -> pb::ListConnectionsResponse =
@@ -89,21 +89,21 @@ leader_service! {
             connection::discover;
         Read discover_columns(pb::DiscoverColumnsRequest) -> pb::DiscoverColumnsResponse =
             connection::discover_columns;
-        Write set_secret(pb::SetSecretRequest) -> pb::SetSecretResponse = secret::set;
-        Write delete_secret(pb::SecretRequest) -> pb::DeleteSecretResponse = secret::delete;
+        Keyed set_secret(pb::SetSecretRequest) -> pb::SetSecretResponse = secret::set;
+        Keyed delete_secret(pb::SecretRequest) -> pb::DeleteSecretResponse = secret::delete;
         Read list_secrets(pb::ListSecretsRequest) -> pb::ListSecretsResponse = secret::list;
-        Write apply_channel(pb::ApplyChannelRequest) -> pb::ApplyChannelResponse = alert::apply;
-        Write delete_channel(pb::ChannelRequest) -> pb::DeleteChannelResponse = alert::delete;
+        Keyed apply_channel(pb::ApplyChannelRequest) -> pb::ApplyChannelResponse = alert::apply;
+        Keyed delete_channel(pb::ChannelRequest) -> pb::DeleteChannelResponse = alert::delete;
         Read get_channel(pb::GetChannelRequest) -> pb::ChannelResponse = alert::get;
         Read list_alerts(pb::ListAlertsRequest) -> pb::ListAlertsResponse = alert::list;
         Read alert_history(pb::AlertHistoryRequest) -> pb::AlertHistoryResponse = alert::history;
         Write test_channel(pb::TestChannelRequest) -> pb::TestChannelResponse = alert::test;
         Read list_nodes(pb::ListNodesRequest) -> pb::ListNodesResponse = status::nodes;
-        Write drain_node(pb::NodeRequest) -> pb::NodeResponse = status::drain_node;
-        Write resume_node(pb::NodeRequest) -> pb::NodeResponse = status::resume_node;
+        Keyed drain_node(pb::NodeRequest) -> pb::NodeResponse = status::drain_node;
+        Keyed resume_node(pb::NodeRequest) -> pb::NodeResponse = status::resume_node;
         Read cluster_status(pb::ClusterStatusRequest) -> pb::ClusterStatusResponse =
             status::status;
-        Write finalize_upgrade(pb::FinalizeUpgradeRequest) -> pb::FinalizeUpgradeResponse =
+        Keyed finalize_upgrade(pb::FinalizeUpgradeRequest) -> pb::FinalizeUpgradeResponse =
             status::finalize_upgrade;
         Read audit_log(pb::AuditLogRequest) -> pb::AuditLogResponse = audit::log;
     }

@@ -19,6 +19,8 @@ use crate::startup::ApiContext;
 pub(crate) enum CallEffect {
     Read,
     Write,
+    /// A write whose request has a `request_id`, which is claimed before the handler runs.
+    Keyed,
 }
 
 /// Calls `handle` if this coordinator is the leader, and otherwise `forward` with a channel to
@@ -118,7 +120,7 @@ async fn relay_failed(
     if is_answer(&status, access) {
         return status;
     }
-    if access == CallEffect::Write && !never_connected(&status) {
+    if access != CallEffect::Read && !never_connected(&status) {
         return error::unknown_outcome("cluster");
     }
     error::leader_unresponsive(raft, address).await
@@ -159,7 +161,7 @@ macro_rules! leader_service {
 
         impl $service for $api {
             $($(leader_service!(@method $api $access $method($request) -> $response,
-                |leader, request| $handler(leader, request $(, $arg)?),
+                leader_service!(@handler $access $method($request) $handler $(, $arg)?),
                 |channel, request| async move { leader_client(channel).$method(request).await }
             );)+)?
 
@@ -174,6 +176,17 @@ macro_rules! leader_service {
             );)+)?
         }
     };};
+
+    (@handler Keyed $method:ident($request:ty) $handler:path $(, $arg:expr)?) => {
+        |leader: $crate::leader::LeaderHandle, request: $request| async move {
+            $crate::api::idempotency::claim_request_id(&leader, stringify!($method), &request)
+                .await?;
+            $handler(leader, request $(, $arg)?).await
+        }
+    };
+    (@handler $access:ident $method:ident($request:ty) $handler:path $(, $arg:expr)?) => {
+        |leader, request| $handler(leader, request $(, $arg)?)
+    };
 
     // This is the signature that `async_trait` generates. Under these lifetime bounds, the compiler
     // cannot cache its proofs of `Send`, so the future is boxed in `serve`, which has no such

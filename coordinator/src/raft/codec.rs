@@ -13,7 +13,7 @@ use openraft::EntryPayload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidewire_coordinator_core::state::stored::{
-    StateV5, StateV6, StateV7, StateV8, StateV10, StateV12, StateV13,
+    StateV5, StateV6, StateV7, StateV8, StateV10, StateV12, StateV13, StateV14,
 };
 use tidewire_coordinator_core::{ClusterState, CommandKind};
 use tidewire_shared::version;
@@ -82,7 +82,8 @@ pub(crate) fn encode_state(state: &ClusterState) -> Result<Vec<u8>, CodecError> 
         9 => encode_as(9, state),
         format @ (10 | 11) => encode_as(format, &StateV10::from(state.clone())),
         12 => encode_as(12, &StateV12::from(state.clone())),
-        format => encode_as(format, &StateV13::from(state.clone())),
+        13 => encode_as(13, &StateV13::from(state.clone())),
+        format => encode_as(format, &StateV14::from(state.clone())),
     }
 }
 
@@ -123,7 +124,8 @@ pub(crate) fn decode_state(bytes: &[u8]) -> Result<ClusterState, CodecError> {
         (9, body) => decode_body(body),
         (10 | 11, body) => decode_body::<StateV10>(body).map(Into::into),
         (12, body) => decode_body::<StateV12>(body).map(Into::into),
-        (_, body) => decode_body::<StateV13>(body).map(Into::into),
+        (13, body) => decode_body::<StateV13>(body).map(Into::into),
+        (_, body) => decode_body::<StateV14>(body).map(Into::into),
     }
 }
 

@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
 use ring::error::Unspecified;
+use ring::hmac::{self, HMAC_SHA256};
 use ring::rand::{SecureRandom, SystemRandom};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
@@ -29,6 +30,8 @@ pub(super) fn generate_key(text: &str) -> Remedy {
 pub(crate) struct SealKey {
     id: String,
     key: LessSafeKey,
+    /// Derived from the same bytes as `key`.
+    digest_key: hmac::Key,
 }
 
 impl SealKey {
@@ -52,7 +55,9 @@ impl SealKey {
         let bytes = STANDARD.decode(text).ok()?;
         let key = LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &bytes).ok()?);
         let prefix = u64::from_be_bytes(*digest(&SHA256, &bytes).as_ref().first_chunk()?);
-        Some(Self { id: format!("{prefix:016x}"), key })
+        let derived = hmac::sign(&hmac::Key::new(HMAC_SHA256, &bytes), b"tidewire keyed digest");
+        let digest_key = hmac::Key::new(HMAC_SHA256, derived.as_ref());
+        Some(Self { id: format!("{prefix:016x}"), key, digest_key })
     }
 
     /// Reads a key file. See [`Self::parse_all`].
@@ -71,6 +76,11 @@ impl SealKey {
     /// Returns the first 16 hexadecimal digits of the key's SHA-256, which are not secret.
     pub(crate) fn id(&self) -> &str {
         &self.id
+    }
+
+    /// Returns a digest of `data` that nobody can compute without this key.
+    pub(crate) fn keyed_digest(&self, data: &[u8]) -> hmac::Tag {
+        hmac::sign(&self.digest_key, data)
     }
 
     /// Returns a random nonce followed by the ciphertext, which opens only with the same `context`.

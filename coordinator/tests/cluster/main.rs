@@ -15,6 +15,7 @@ mod node_client;
 mod nodes;
 mod receiver;
 mod recovery;
+mod request_ids;
 mod secrets;
 mod snapshots;
 mod tasks;

@@ -4,7 +4,7 @@
 //! records the error and uses a fallback value where it can, so that the admin API can validate the
 //! rest of a spec and report all problems at once.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
 
@@ -277,10 +277,7 @@ map_value!(TableOid => u32, |oid| oid.0, |wire, _| Some(Self(wire)));
 map_value!(u16 => u32, |value| value.into(), |wire, decoder| {
     decoder.check(wire.try_into().map_err(|_| format!("{wire} is out of range"))).or(Some(1))
 });
-map_value!(BTreeMap<String, String> => HashMap<String, String>,
-    |map| map.into_iter().collect(),
-    |wire, _| Some(wire.into_iter().collect())
-);
+map_value!(BTreeMap<String, String> => BTreeMap<String, String>, |map| map, |wire, _| Some(wire));
 
 impl<W, T: Mapped<W>> Mapped<Vec<W>> for Vec<T> {
     fn encode(self) -> Vec<W> {

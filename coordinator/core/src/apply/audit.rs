@@ -193,6 +193,7 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
             (member.to_string(), "revoke certificates".into())
         }
         CommandKind::RegisterNode { .. }
+        | CommandKind::ClaimRequestId { .. }
         | CommandKind::RecordBackup { .. }
         | CommandKind::RecordTables { .. }
         | CommandKind::RecordVerdicts { .. }

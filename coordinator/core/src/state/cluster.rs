@@ -18,7 +18,7 @@ use super::drill::{Drill, DrillStage, Drills};
 use super::node::RegisteredNode;
 use super::outcome::{CommandOutcome, CommandRejection};
 use super::registered::RegisteredResource;
-use super::request::{RecentRequests, RequestId};
+use super::request::{RecentRequests, RequestDigest, RequestId};
 use super::revocation::Revocations;
 use super::table_summary::TableSummary;
 use super::task::Task;
@@ -221,6 +221,12 @@ impl ClusterState {
         request: &RequestId,
     ) -> Option<&Result<CommandOutcome, CommandRejection>> {
         self.requests.outcome(request)
+    }
+
+    /// Returns the digest of the request that has claimed an ID, unless it has been evicted.
+    #[must_use]
+    pub fn digest_of(&self, request: &RequestId) -> Option<RequestDigest> {
+        self.requests.digests.get(request).copied()
     }
 
     /// Returns a task's source and target cluster IDs, if a node has reported them.

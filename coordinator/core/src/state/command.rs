@@ -18,7 +18,7 @@ use super::activity::ActivityUpdate;
 use super::alert::{AlertTransition, PushStatus};
 use super::drill::Drill;
 use super::node::{DrainCause, NodeRegistration};
-use super::request::RequestId;
+use super::request::{RequestDigest, RequestId};
 use super::revocation::MemberName;
 use super::table_summary::TableSummary;
 use super::task::action::TaskAction;
@@ -449,6 +449,14 @@ pub enum CommandKind {
         revision: u64,
         /// All source topics that the revision selects.
         topics: BTreeSet<String>,
+    },
+    /// Binds a request ID to a request before that is handled. The command is rejected if the ID
+    /// belongs to another request.
+    ClaimRequestId {
+        /// The ID that the client has chosen.
+        id: RequestId,
+        /// The digest of the request.
+        digest: RequestDigest,
     },
 }
 

@@ -77,6 +77,13 @@ impl CommandRejection {
         self
     }
 
+    /// Rejects a request whose ID belongs to another request.
+    #[must_use]
+    pub fn request_id_reused() -> Self {
+        Self::new(RejectionCode::Invalid, "request_id", "already used for a different request")
+            .with_remedy("use a unique request_id for each request")
+    }
+
     pub(crate) fn no_task(task: &TaskId) -> Self {
         Self::new(RejectionCode::NotFound, format_args!("task {task}"), "no such task")
     }

@@ -27,7 +27,7 @@ use super::collections::{Ring, SharedMap};
 use super::drill::Drills;
 use super::node::RegisteredNode;
 use super::registered::RegisteredResource;
-use super::request::RecentRequests;
+use super::request::{RecentRequests, RequestDigest, RequestId};
 use super::revocation::Revocations;
 use super::table_summary::TableSummary;
 use super::task::generation::Generation;
@@ -73,10 +73,28 @@ pub struct StateV10(ClusterState, BTreeMap<TaskId, Arc<TableSummary>>);
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV12(StateV10, BTreeMap<TaskId, u64>);
 
-/// Format 13: adds the verdicts and cutovers of copies. Written at cluster version 7, and as format
-/// 14 at version 8.
+/// Format 13: adds the verdicts and cutovers of copies. Written at cluster version 7.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV13(StateV12, SharedMap<TaskId, CopyVerdicts>, BTreeMap<TaskId, u64>);
+
+/// Format 14: adds the digests of recent requests. Written at cluster version 8.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StateV14(StateV13, SharedMap<RequestId, RequestDigest>);
+
+impl From<StateV14> for ClusterState {
+    fn from(StateV14(older, digests): StateV14) -> Self {
+        let mut state = Self::from(older);
+        state.requests.digests = digests;
+        state
+    }
+}
+
+impl From<ClusterState> for StateV14 {
+    fn from(mut state: ClusterState) -> Self {
+        let digests = mem::take(&mut state.requests.digests);
+        Self(state.into(), digests)
+    }
+}
 
 impl From<StateV13> for ClusterState {
     fn from(StateV13(older, verdicts, cutovers): StateV13) -> Self {

@@ -30,7 +30,7 @@ leader_service! {
     unary {
         Write create_token(pb::CreateTokenRequest) -> pb::CreateTokenResponse = create;
         Read list_tokens(pb::ListTokensRequest) -> pb::ListTokensResponse = list;
-        Write revoke_token(pb::RevokeTokenRequest) -> pb::RevokeTokenResponse = revoke;
+        Keyed revoke_token(pb::RevokeTokenRequest) -> pb::RevokeTokenResponse = revoke;
     }
 }
 

@@ -33,9 +33,9 @@ leader_service! {
     MembershipService for MembershipApi via MembershipServiceClient;
     unary {
         Write add_member(pb::AddMemberRequest) -> pb::AddMemberResponse = add;
-        Write remove_member(pb::RemoveMemberRequest) -> pb::RemoveMemberResponse = remove;
+        Keyed remove_member(pb::RemoveMemberRequest) -> pb::RemoveMemberResponse = remove;
         Write transfer_leader(pb::TransferLeaderRequest) -> pb::TransferLeaderResponse = transfer;
-        Write revoke_member(pb::RevokeMemberRequest) -> pb::RevokeMemberResponse = revoke;
+        Keyed revoke_member(pb::RevokeMemberRequest) -> pb::RevokeMemberResponse = revoke;
         Read list_certificates(pb::ListCertificatesRequest) -> pb::ListCertificatesResponse =
             certificate::list;
     }

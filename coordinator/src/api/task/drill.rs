@@ -23,7 +23,7 @@ pub(crate) struct DrillApi(pub(crate) ApiContext);
 leader_service! {
     DrillService for DrillApi via DrillServiceClient;
     unary {
-        Write run_drill(pb::RunDrillRequest) -> pb::Drill = run;
+        Keyed run_drill(pb::RunDrillRequest) -> pb::Drill = run;
         Read get_drill(pb::GetDrillRequest) -> pb::Drill = get;
         Read list_drills(pb::ListDrillsRequest) -> pb::ListDrillsResponse = list;
     }

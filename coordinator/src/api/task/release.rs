@@ -14,6 +14,7 @@ use super::recover::postgres_task;
 use super::rewind::{StoppedTask, wait_until_stopped};
 use super::wait::{ProgressStream, UpdateStream};
 use crate::api::context::{propose, request_id, resolve, view_task, work_failed};
+use crate::api::idempotency::claim_request_id;
 use crate::error;
 use crate::leader::{LeaderHandle, in_use};
 
@@ -81,6 +82,7 @@ pub(crate) async fn catch_up_and_release(
     leader: LeaderHandle,
     request: pb::CatchUpAndReleaseSlotRequest,
 ) -> Result<UpdateStream, Status> {
+    claim_request_id(&leader, "catch_up_and_release_slot", &request).await?;
     let (progress, updates) = ProgressStream::new(leader, &request.name)?;
     let request_id = request_id(request.request_id)?;
     tokio::spawn(

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_coordinator_core::{
-    ClusterState, CommandKind, CommandOutcome, ObservedCluster, TableWork, Task, phase_of,
+    ClusterState, CommandKind, ObservedCluster, TableWork, Task, phase_of,
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::version::Feature;
@@ -78,12 +78,11 @@ async fn record(
     // A retry must not look the tables up again: the first attempt has restarted the shard.
     // It returns the tables of the latest repair request, because only a repair reports tables.
     let tables = match state.outcome_of(&request_id) {
-        Some(Ok(CommandOutcome::Done)) if state.last_snapshot_request(task.name()) > 0 => state
+        Some(Ok(_)) => state
             .repair_requests(task.name())
             .last()
             .map(|last| last.tables.clone())
             .unwrap_or_default(),
-        Some(Ok(_)) => return Err(error::request_id_reused()),
         Some(Err(rejection)) => return Err(error::rejected(rejection)),
         None => {
             let tables = select(leader, &state, task, &request)?;

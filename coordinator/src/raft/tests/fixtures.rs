@@ -151,6 +151,7 @@ fn writable_state_formats_are_written_unchanged() {
     assert_eq!(v13, replay("0.7.0"));
     let (v14, bytes) = read_state("0.8.0", 14);
     assert!(codec::encode_state(&v14).expect("encode") == bytes);
+    assert!(v14.digest_of(&"pause-orders".parse().expect("an ID")).is_some());
     assert_eq!(v14, replay("0.8.0"));
 }
 

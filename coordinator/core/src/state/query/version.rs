@@ -39,6 +39,7 @@ impl CommandKind {
             | Self::RemoveVerdicts { .. }
             | Self::DismissVerdicts { .. } => Some(Feature::COPY_VERDICTS),
             Self::RecordCutover { .. } => Some(Feature::RECORD_CUTOVER),
+            Self::ClaimRequestId { .. } => Some(Feature::REQUEST_DIGESTS),
             Self::RecordTables { .. } => Some(Feature::TABLE_SUMMARIES),
             Self::TaskAwaitsAcknowledgement { .. } => Some(Feature::ACKNOWLEDGEMENTS),
             Self::Bootstrap { .. }
