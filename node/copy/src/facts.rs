@@ -190,6 +190,7 @@ pub struct AclFacts {
 pub struct GroupSyncFacts {
     /// All source groups that the task's principal may describe.
     pub listed: Result<Vec<String>, Fault>,
-    /// A sample of the selected groups that the principal may not describe on the target.
-    pub hidden: Vec<String>,
+    /// A sample of the selected groups that the principal may not describe on the target, or the
+    /// error that kept a group from being tested.
+    pub hidden: Result<Vec<String>, Fault>,
 }

@@ -99,6 +99,13 @@ impl PrecheckFinding {
         Self::fail(&fault.object, &fault.message, remedy)
     }
 
+    /// Returns the warning of a check that `fault` kept from answering `question`. Use
+    /// [`Self::from_fault`] instead if the task could lose or reveal data without the answer.
+    pub fn unknown(fault: &Fault, question: &str) -> Self {
+        let message = format!("the precheck cannot tell {question}");
+        Self::warn(fault.to_string(), message, Self::from_fault(fault).remedy)
+    }
+
     /// Returns the finding as a problem of a running task, or `None` if the check has passed.
     /// The problem gives `found` as the cause, so `message` must state its consequence.
     pub fn into_problem(self, kind: ProblemKind, object: &str) -> Option<Problem> {

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use tidewire_delivery::precheck::PrecheckFinding;
 use tidewire_delivery::precheck::earlier_position::{EarlierPosition, Successor, unreadable};
 use tidewire_delivery::precheck::owners::{self, PlannedOutput};
 use tidewire_delivery::writers::WritingShards;
@@ -51,10 +52,15 @@ impl<P: StoredPosition, S: Successor<Position = P>> PositionSearch<'_, S> {
             Ok(()) => {}
             Err(fault) if self.successor.is_some() => items.push(unreadable(&fault)),
             // An at_least_once task needs no access to the positions topic, so a permanent error is
-            // no finding.
+            // only a warning.
             Err(fault)
                 if self.delivery == Delivery::AtLeastOnce
-                    && fault.retry_class() == RetryClass::Permanent => {}
+                    && fault.retry_class() == RetryClass::Permanent =>
+            {
+                let question = "whether another cluster writes to these topics";
+                let finding = PrecheckFinding::unknown(&fault, question);
+                owners::merge(items, finding.item(CheckItem::TOPIC_COLLISION));
+            }
             Err(fault) => owners::merge(items, owners::unreadable(&fault)),
         }
     }

@@ -46,12 +46,7 @@ fn filter_non_empty<'a>(
 pub(super) fn existing(context: &CopyContext<'_>) -> PrecheckFinding {
     if let (Some(_), Err(fault)) = (context.positions_in, context.previous_targets) {
         // A warning is enough, because the task checks a new topic again before it writes to it.
-        return PrecheckFinding {
-            result: CheckResult::Warn,
-            found: fault.to_string(),
-            message: "the precheck cannot tell which topics are new to the task".to_owned(),
-            ..PrecheckFinding::from_fault(fault)
-        };
+        return PrecheckFinding::unknown(fault, "which topics are new to the task");
     }
 
     let new = context.pairs().filter(|(copied, _, _)| context.is_new(copied));

@@ -33,15 +33,20 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Preche
         return PrecheckFinding::warn(found, CONSEQUENCE, remedy);
     }
 
-    if !facts.hidden.is_empty() {
+    let hidden = match &facts.hidden {
+        Ok(hidden) => hidden,
+        Err(fault) => {
+            return PrecheckFinding::unknown(
+                fault,
+                "whether the target accepts the groups' offsets",
+            );
+        }
+    };
+    if !hidden.is_empty() {
         return PrecheckFinding::warn(
-            format!(
-                "cannot read the committed offsets of {} on the target",
-                listed(&facts.hidden, ", ")
-            ),
+            format!("cannot read the committed offsets of {} on the target", listed(hidden, ", ")),
             CONSEQUENCE,
-            AclCommand::for_target(context.task)
-                .allow_on_groups(&["Describe", "Read"], &facts.hidden),
+            AclCommand::for_target(context.task).allow_on_groups(&["Describe", "Read"], hidden),
         );
     }
 

@@ -47,6 +47,10 @@ pub(super) fn topics_match(context: &CopyContext<'_>) -> PrecheckFinding {
             ),
         );
     }
+    if let Err(fault) = context.previous_targets {
+        // A warning is enough, because the task stops instead of writing to another target topic.
+        return PrecheckFinding::unknown(fault, "whether a copied topic gets a new target name");
+    }
     let partitions: u32 = copies.iter().map(|copied| copied.source.partitions).sum();
     PrecheckFinding::pass(format!(
         "{}, {}",

@@ -113,6 +113,12 @@ pub(super) fn source(context: &CopyContext<'_>) -> PrecheckFinding {
         );
     }
 
+    let mut lookups =
+        context.copies.iter().filter_map(|copied| facts.topics.get(&copied.source.name));
+    if let Some(fault) = lookups.find_map(|topic| topic.as_ref().err()) {
+        return PrecheckFinding::unknown(fault, "whether the task may read every topic");
+    }
+
     if facts.topics.values().flatten().flatten().any(|topic| topic.operations.is_none()) {
         return PrecheckFinding::pass(
             "the brokers do not report permissions; verified on the first read",

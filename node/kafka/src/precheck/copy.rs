@@ -227,14 +227,19 @@ impl Target {
         listed: &Result<Vec<String>, Fault>,
         task: &KafkaTask,
         deadline: Instant,
-    ) -> Vec<String> {
-        let Some(topics) = &self.client else { return Vec::new() };
+    ) -> Result<Vec<String>, Fault> {
+        // `target_connect` reports a target without a client.
+        let Some(topics) = &self.client else { return Ok(Vec::new()) };
         let selected = listed.iter().flatten().filter(|group| task.sync_groups.selects(group));
-        let hidden = selected.take(SAMPLE_SIZE).filter(|group| {
-            let offsets = topics.group_offsets(group, remaining(deadline));
-            offsets.is_err_and(|fault| fault.kind == FaultKind::TargetDenied)
-        });
-        hidden.cloned().collect()
+        let mut hidden = Vec::new();
+        for group in selected.take(SAMPLE_SIZE) {
+            match topics.group_offsets(group, remaining(deadline)) {
+                Ok(_) => {}
+                Err(fault) if fault.kind == FaultKind::TargetDenied => hidden.push(group.clone()),
+                Err(fault) => return Err(fault),
+            }
+        }
+        Ok(hidden)
     }
 
     /// If both clusters have the same ID, looks up source topic names on the target, so that topic

@@ -54,11 +54,13 @@ fn existing_data_is_checked_only_for_added_topics(check: &Check) {
     check.passes(|it| copied(it, None));
     check.passes(|it| copied(it, Some("orders")));
     check.only("topic_data", Fail, |it| copied(it, Some("clicks"))).finds("dr.orders");
-    check.only("topic_data", Warn, |it| {
-        it.started();
-        it.previous_targets =
-            Err(Fault::new(FaultKind::TargetBusy, "stored positions", "are late"));
-    });
+    for item in ["topic_data", "topics_match"] {
+        check.item(item, Warn, |it| {
+            it.started();
+            it.previous_targets =
+                Err(Fault::new(FaultKind::TargetBusy, "stored positions", "are late"));
+        });
+    }
 }
 
 fn changed_target_name_fails(check: &Check) {

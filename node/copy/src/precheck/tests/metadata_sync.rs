@@ -55,7 +55,7 @@ fn warns_if_first_acl_would_lock_task_out(check: &Check) {
 fn warns_about_inaccessible_groups(check: &Check) {
     let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
     let groups = |listed: Result<&[&str], Fault>, hidden: &[&str]| {
-        let facts = GroupSyncFacts { listed: listed.map(owned), hidden: owned(hidden) };
+        let facts = GroupSyncFacts { listed: listed.map(owned), hidden: Ok(owned(hidden)) };
         |it: &mut Setup| {
             let groups =
                 vec![NamePattern::Exact("billing".into()), NamePattern::Glob("app-*".into())];
@@ -68,5 +68,10 @@ fn warns_about_inaccessible_groups(check: &Check) {
     assert_eq!(warns(groups(Ok(&["billing"]), &[])).finds("app-*").commands(), [""; 0]);
     warns(groups(Ok(&["billing", "app-a"]), &["billing"])).runs("Read --group billing");
     warns(groups(Err(denied(FaultKind::SourceUnreachable, "brokers west:9092")), &[]));
+    check.only("consumer_groups", Warn, |it| {
+        groups(Ok(&["billing", "app-a"]), &[])(it);
+        let unreachable = denied(FaultKind::TargetUnreachable, "brokers east:9092");
+        it.facts.groups.as_mut().expect("groups").hidden = Err(unreachable);
+    });
     check.item("consumer_groups", Pass, groups(Ok(&["billing", "app-a", "other"]), &[])).finds("2");
 }

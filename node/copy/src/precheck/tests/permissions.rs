@@ -24,6 +24,11 @@ fn unreadable_topic_suggests_acl_command(check: &Check) {
         it.facts.listed = Ok(Vec::new());
     });
     hidden.finds("orders");
+    check.item("source_rights", Warn, |it| {
+        it.started();
+        let fault = Fault::new(FaultKind::SourceBusy, "brokers west:9092", "timed out");
+        it.facts.source.topics.insert("orders".to_owned(), Err(fault));
+    });
     check.item("source_rights", Pass, |it| it.original().operations = None);
 }
 
