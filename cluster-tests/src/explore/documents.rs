@@ -107,7 +107,7 @@ const CHOICES: &[Choice] = &[
              objects.0.partitionBy: [grp]",
         ],
     ),
-    (30, &["source.publication: {mode: existing, name: theirs}"]),
+    (45, &[EXISTING_PUBLICATION, EXISTING_PUBLICATION, "source.filterOn: server"]),
     (50, &["target.onTopicChange: accept", "target.onTopicChange: accept_growth"]),
     (10, &["schemaChanges: {topic: $run-schemas}"]),
     (10, &["source.heartbeat: {mode: table, table: other.heartbeat, interval: 1s}"]),
@@ -120,6 +120,8 @@ const CHOICES: &[Choice] = &[
     (25, &["source.readFrom: standby"]),
     (20, &["format.oracleTypes: true"]),
 ];
+
+const EXISTING_PUBLICATION: &str = "source.publication: {mode: existing, name: theirs}";
 
 const EXACTLY_ONCE: &[Choice] = &[
     (10, &["atomic: true"]),

@@ -154,8 +154,8 @@ impl SourceObjects {
 
     /// Reads the catalog entries of tables whose rows or columns may be filtered on the server.
     async fn filtered_table_facts(&self, sql: &mut Sql) -> Result<Vec<TableFacts>, Fault> {
-        let narrowed: Vec<_> = publish::filtered_tables(&self.tables).cloned().collect();
-        match narrowed.as_slice() {
+        let filter_on = self.selection.task.source.filter_on;
+        match publish::server_filtered_tables(&self.tables, filter_on).as_slice() {
             [] => Ok(Vec::new()),
             names => catalog::tables(sql, names).await,
         }

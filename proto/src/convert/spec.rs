@@ -12,17 +12,17 @@ use tidewire_shared::documents::connection::{Endpoint, KafkaEndpoint, PostgresEn
 use tidewire_shared::documents::spec::{
     AddedField, AtLimit, AwsIam, BadCopyRecord, BadRecord, BinaryMode, CatchUpMode, ColumnChoice,
     Compression, CreateTopics, DataPath, DebeziumOptions, DebeziumVersion, DecimalMode, Delivered,
-    Delivery, Encoding, ExistingData, Flatten, FlattenedDelete, Flavor, Format, FormatKind,
-    HashAlgorithm, Heartbeat, HeartbeatMode, HeartbeatRecords, HstoreMode, IntervalMode,
-    KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask, Kerberos, KeyChange, Limits,
-    LsnMode, Managed, Mask, MaskHash, MessageRecords, NameAdjustment, NamePattern, NameRegex,
-    NewTopics, OAuth, ObjectRule, OnDrift, OnSlotLoss, Operations, Outbox, OutboxColumn,
-    PartitionPolicy, PartitionedTables, PostgresSource, PostgresTask, ReadFrom, RecordKey, Rename,
-    Retry, Sasl, SaslKeys, SaslMechanism, SchemaChanges, SchemaRegistry, Schemas, SecurityProtocol,
-    Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMethod, SnapshotMode, StartAt,
-    StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls,
-    TlsMode, TokenSource, TopicChange, TopicRewrite, TopicRule, TransactionRecords,
-    UnchangedValues, UnpublishableTables, WalBudget,
+    Delivery, Encoding, ExistingData, FilterOn, Flatten, FlattenedDelete, Flavor, Format,
+    FormatKind, HashAlgorithm, Heartbeat, HeartbeatMode, HeartbeatRecords, HstoreMode,
+    IntervalMode, KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask, Kerberos,
+    KeyChange, Limits, LsnMode, Managed, Mask, MaskHash, MessageRecords, NameAdjustment,
+    NamePattern, NameRegex, NewTopics, OAuth, ObjectRule, OnDrift, OnSlotLoss, Operations, Outbox,
+    OutboxColumn, PartitionPolicy, PartitionedTables, PostgresSource, PostgresTask, ReadFrom,
+    RecordKey, Rename, Retry, Sasl, SaslKeys, SaslMechanism, SchemaChanges, SchemaRegistry,
+    Schemas, SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMethod,
+    SnapshotMode, StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode,
+    TimestampUnit, Tls, TlsMode, TokenSource, TopicChange, TopicRewrite, TopicRule,
+    TransactionRecords, UnchangedValues, UnpublishableTables, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -227,12 +227,13 @@ map_message!(PostgresSource => pb::PostgresSource {
     slot as existing_slot = Managed::Managed,
     publication as existing_publication = Managed::Managed,
     slot_failover, heartbeat, wal_budget, on_slot_loss, unchanged_values, catch_up, hypertables,
-    read_from,
+    read_from, filter_on,
 } prepare check_source_password);
 map_value!(Managed => String, |object| object.name(""), |name, _| Some(Self::Existing(name)));
 map_enum!(Flavor => pb::Flavor, [Auto, Postgresql, Polardb]);
 map_enum!(CatchUpMode => pb::CatchUpMode, [Auto, Stream]);
 map_enum!(ReadFrom => pb::ReadFrom, [Primary, Standby]);
+map_enum!(FilterOn => pb::FilterOn, [Node, Server]);
 map_enum!(OnSlotLoss => pb::OnSlotLoss, [Stop, Repair]);
 map_enum!(UnchangedValues => pb::UnchangedValues, [Placeholder, Fetch]);
 map_enum!(SlotFailover => pb::SlotFailover, [Auto, On, Off]);

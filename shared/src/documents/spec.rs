@@ -51,8 +51,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use snapshot::{OnDrift, Snapshot, SnapshotMarker, SnapshotMethod, SnapshotMode};
 pub use source::{
-    AtLimit, CatchUpMode, Flavor, Heartbeat, HeartbeatMode, Managed, OnSlotLoss, PostgresSource,
-    ReadFrom, SlotFailover, Tls, TlsMode, UnchangedValues, WalBudget, WalState,
+    AtLimit, CatchUpMode, FilterOn, Flavor, Heartbeat, HeartbeatMode, Managed, OnSlotLoss,
+    PostgresSource, ReadFrom, SlotFailover, Tls, TlsMode, UnchangedValues, WalBudget, WalState,
 };
 pub use target::{
     Compression, CreateTopics, KafkaSecurity, KafkaTarget, SecurityProtocol, TopicChange,

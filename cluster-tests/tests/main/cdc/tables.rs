@@ -5,6 +5,7 @@ mod changelogs;
 mod children;
 mod comparisons;
 mod drift;
+mod filters;
 mod generated_columns;
 mod hypertables;
 mod objects;

@@ -83,6 +83,7 @@ fn cdc_groups(is_new: bool) -> (Vec<FieldGroup>, FieldGroup) {
         field("source.unchangedValues", "Large values that an update omits", Select),
         field("source.catchUp", "Reading a large backlog", Select),
         field("source.readFrom", "Server that decodes the WAL", Select),
+        field("source.filterOn", "Where rows and columns are filtered", Select),
         field("source.slot.failover", "Failover slot", Select),
         field("source.heartbeat.mode", "Heartbeat", Select),
         field("partitionedTables", "Partitioned tables", Select),

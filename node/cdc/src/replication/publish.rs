@@ -1,9 +1,11 @@
 //! Plans a task's managed publications so that they never break writes at the source.
 //!
 //! A table goes into the main publication or, if the task needs neither its updates nor its
-//! deletes, into the insert-only publication, which requires no replica identity. Row filters and
-//! column lists are pushed down to the server only if they cannot cause the application's UPDATE or
-//! DELETE to fail. The decoder applies them regardless.
+//! deletes, into the insert-only publication, which requires no replica identity.
+//!
+//! The decoder applies every row filter and column list. A publication has them too only with
+//! `source.filterOn: server`, and only if they cannot cause the application's UPDATE or DELETE to
+//! fail. See docs/adr/0074-filter-on-the-node.md.
 
 mod comment;
 mod excepted;
@@ -16,7 +18,7 @@ pub use comment::{PublicationComment, filter_hash, format_comment};
 use comment::{RecordedTable, next_comment, recorded_name, recorded_tables};
 pub use inherited::InheritedTables;
 pub use repair::repair;
-use tidewire_shared::documents::spec::{Operations, TableName};
+use tidewire_shared::documents::spec::{FilterOn, Operations, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, WalRewindTarget};
 
 use crate::tables::filter::FilterColumn;
@@ -125,7 +127,8 @@ impl PublicationFacts {
 
 impl PublicationPlans {
     /// Plans the managed publications. `listed` supplies table OIDs, and `facts` describes the
-    /// [`filtered_tables`]. Row filters and column lists require PostgreSQL 15.
+    /// [`server_filtered_tables`]. No other table gets a row filter or a column list, and both
+    /// require PostgreSQL 15.
     #[must_use]
     pub fn managed(
         tables: &TaskTables,
@@ -190,13 +193,16 @@ impl PublicationPlans {
     }
 }
 
-/// Returns the tables with a row filter or column list. Planning the pushdown requires their
-/// [`TableFacts`].
-pub fn filtered_tables(tables: &TaskTables) -> impl Iterator<Item = &TableName> {
-    tables
-        .iter()
-        .filter(|(_, rule)| rule.filter.is_some() || !rule.columns.include.is_empty())
-        .map(|(name, _)| name)
+/// Returns the tables whose rows or columns the server is asked to filter. Planning the pushdown
+/// requires their [`TableFacts`].
+#[must_use]
+pub fn server_filtered_tables(tables: &TaskTables, filter_on: FilterOn) -> Vec<TableName> {
+    if filter_on == FilterOn::Node {
+        return Vec::new();
+    }
+    let filtered =
+        tables.iter().filter(|(_, rule)| rule.filter.is_some() || !rule.columns.include.is_empty());
+    filtered.map(|(name, _)| name.clone()).collect()
 }
 
 /// Whether a table belongs in the insert-only publication.

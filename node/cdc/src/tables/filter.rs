@@ -1,8 +1,8 @@
 //! Row filters: the SQL subset allowed in a task's `where`.
 //!
 //! [`FilterCondition`] is a parsed filter, and [`BoundCondition`] is one that has been type-checked
-//! against a table. A filter is either pushed down to the publication ([`BoundCondition::sql`]) or
-//! evaluated on the node ([`BoundCondition::matches`]). Both must select the same rows, so
+//! against a table. The node evaluates every filter ([`BoundCondition::matches`]), and the
+//! publication may have it too ([`BoundCondition::sql`]). Both must select the same rows, so
 //! comparisons that cannot reproduce PostgreSQL's results exactly are rejected.
 
 mod bound;

@@ -325,7 +325,7 @@ fn a_condition_whose_column_was_not_sent_stops_the_task() {
     stream.delete(OID, b'K', &[text("7"), Cell::Null, Cell::Null]);
     let error = decoder.feed(&stream.bytes, &mut Default::default()).expect_err("stops");
     assert!(error.message.contains("amount"), "{error}");
-    assert!(error.remedy.text().contains("remove the table's `where`"), "{}", error.remedy);
+    assert!(error.remedy.text().contains("by a pattern"), "{}", error.remedy);
 }
 
 #[test]
@@ -338,7 +338,7 @@ fn filter_fails_without_old_value() {
     stream.update(OID, None, &row("7", "1", "a"));
     let error = decoder.feed(&stream.bytes, &mut Default::default()).expect_err("stops");
     assert!(error.message.contains("old value of column amount"), "{error}");
-    assert!(error.remedy.text().contains("remove the table's `where`"), "{}", error.remedy);
+    assert!(error.remedy.text().contains("by a pattern"), "{}", error.remedy);
 }
 
 #[test]
@@ -354,7 +354,7 @@ fn filter_fails_without_old_row_under_full_identity() {
         stream.update(OID, None, &row("7", "1", "a"));
         let error = decoder.feed(&stream.bytes, &mut Default::default()).expect_err("stops");
         assert!(error.message.contains("the `where` condition"), "{error}");
-        assert!(error.remedy.text().contains("remove the table's `where`"), "{}", error.remedy);
+        assert!(error.remedy.text().contains("by a pattern"), "{}", error.remedy);
     }
 }
 
@@ -532,7 +532,7 @@ fn topic_templates_are_expanded() {
 
 #[test]
 fn rejects_filter_invalid_for_columns() {
-    for filter in ["gone = 1", "note > 5", "amount LIKE 'x'"] {
+    for filter in ["gone = 1", "note = TRUE", "amount LIKE 'x'"] {
         let rule = ObjectRule { filter: filter.into(), ..plain() };
         let tables = TaskTables::resolve(&[rule], "shop", &[]).expect("rules");
         let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));

@@ -71,6 +71,12 @@ fn source(at: &DocumentCursor<'_>, source: &mut PostgresSource) {
             "set source.slot.failover: auto, or set readFrom: primary",
         );
     }
+    if !source.filter_on.is_default() && source.publication != Managed::Managed {
+        at.key("filterOn").error(
+            "`server` requires a managed publication, which the task can alter",
+            "set filterOn: node, and add the filters to your publication yourself",
+        );
+    }
     if !source.on_slot_loss.is_default() && source.slot != Managed::Managed {
         at.key("onSlotLoss").error(
             "`repair` requires a managed slot, which the task can create again",

@@ -84,6 +84,30 @@ pub struct PostgresSource {
     #[serde(default, skip_serializing_if = "ReadFrom::is_default")]
     #[schemars(!skip_serializing_if)]
     pub read_from: ReadFrom,
+    /// Where `where` and `columns.include` are applied.
+    #[serde(default, skip_serializing_if = "FilterOn::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub filter_on: FilterOn,
+}
+
+/// Where a task's row filters and `include` lists are applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FilterOn {
+    /// On the node. The server sends every row and column.
+    #[default]
+    Node,
+    /// Also in the managed publication, from PostgreSQL 15. This saves traffic, but the server then
+    /// refuses to drop or retype the columns that the publication names.
+    Server,
+}
+
+impl FilterOn {
+    /// Whether this is the default value.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The server that has the slot and decodes the WAL.

@@ -4,10 +4,10 @@ use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
 use tidewire_shared::documents::spec::{
-    AtLimit, AwsIam, CatchUpMode, Compression, CreateTopics, Flavor, Heartbeat, HeartbeatMode,
-    KafkaSecurity, KafkaTarget, Kerberos, Managed, OAuth, OnSlotLoss, PostgresSource, ReadFrom,
-    Sasl, SaslMechanism, SaslPassword, SecurityProtocol, SlotFailover, TableName, Tls, TlsMode,
-    TokenSource, TopicChange, UnchangedValues, WalBudget,
+    AtLimit, AwsIam, CatchUpMode, Compression, CreateTopics, FilterOn, Flavor, Heartbeat,
+    HeartbeatMode, KafkaSecurity, KafkaTarget, Kerberos, Managed, OAuth, OnSlotLoss,
+    PostgresSource, ReadFrom, Sasl, SaslMechanism, SaslPassword, SecurityProtocol, SlotFailover,
+    TableName, Tls, TlsMode, TokenSource, TopicChange, UnchangedValues, WalBudget,
 };
 use tidewire_shared::{ByteSize, Period};
 
@@ -53,10 +53,11 @@ prop_compose! {
         (slot, publication) in (option::of("[a-z0-9_]{1,20}"), option::of(text())),
         slot_failover in one_of(&[SlotFailover::Auto, SlotFailover::On, SlotFailover::Off]),
         (heartbeat, recovers, hypertables) in (heartbeat(), any::<bool>(), any::<bool>()),
-        (unchanged_values, catch_up, read_from) in (
+        (unchanged_values, catch_up, read_from, filter_on) in (
             one_of(&[UnchangedValues::Placeholder, UnchangedValues::Fetch]),
             one_of(&[CatchUpMode::Auto, CatchUpMode::Stream]),
             one_of(&[ReadFrom::Primary, ReadFrom::Standby]),
+            one_of(&[FilterOn::Node, FilterOn::Server]),
         ),
         (warn, margin, drop_slot) in (0..1_u64 << 50, 1..1_u64 << 50, any::<bool>()),
     ) -> PostgresSource {
@@ -68,6 +69,7 @@ prop_compose! {
             hosts, database, user, tls, flavor, slot_failover, heartbeat, unchanged_values, catch_up,
             hypertables,
             read_from: if slot_failover == SlotFailover::On { ReadFrom::Primary } else { read_from },
+            filter_on: if publication.is_none() { filter_on } else { FilterOn::Node },
             on_slot_loss: if recovers && slot.is_none() { OnSlotLoss::Repair } else { OnSlotLoss::Stop },
             slot: slot.map_or(Managed::Managed, Managed::Existing),
             publication: publication.map_or(Managed::Managed, Managed::Existing),

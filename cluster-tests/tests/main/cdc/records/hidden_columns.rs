@@ -182,6 +182,7 @@ fn included_column_whose_name_has_passed_to_another_does_not_stop_the_task() {
     let task = CdcTask::named("hidden-listed").with(DEBEZIUM).with(
         "objects.0.tables: ['public.*']
          objects.0.columns: {include: [id, email]}
+         source.filterOn: server
          snapshot.mode: initial",
     );
     let mut task = task.schema(&format!("{USERS}; ALTER TABLE t ADD other text")).start();

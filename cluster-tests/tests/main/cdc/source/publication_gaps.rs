@@ -171,7 +171,7 @@ fn schema_that_was_missing_from_existing_publication_fails_task() {
 
 #[test]
 fn own_publication_changes_are_not_gaps() {
-    let mut task = CdcTask::start("gap-ours");
+    let mut task = CdcTask::named("gap-ours").with("source.filterOn: server").start();
     deliver(&mut task, 1..=2);
     task.sql("CREATE TABLE more (id int PRIMARY KEY, note text)");
     // Each update is applied at the next start. No rows are written in between, so nothing else

@@ -7,6 +7,7 @@ use crate::cdc::support::{DEBEZIUM, keys, run_separately};
 
 const IDENTITY_FULL: &str =
     "CREATE TABLE t (id int PRIMARY KEY, note text); ALTER TABLE t REPLICA IDENTITY FULL";
+const ON_SERVER: &str = "source.filterOn: server";
 
 /// Retries an update until it succeeds, as an application would.
 fn update_with_retry(task: &mut CdcTask) {
@@ -42,8 +43,8 @@ fn new_partition_without_identity_full_is_replicated() {
 
 #[test]
 fn column_list_adapts_to_replica_identity() {
-    let mut task =
-        CdcTask::named("listed").with("objects.0.columns: {include: [id, note]}").start();
+    let task = CdcTask::named("listed").with("objects.0.columns: {include: [id, note]}");
+    let mut task = task.with(ON_SERVER).start();
     task.insert(1..=1);
     task.sql("ALTER TABLE t REPLICA IDENTITY FULL");
     update_with_retry(&mut task);
@@ -54,7 +55,8 @@ fn column_list_adapts_to_replica_identity() {
 #[test]
 fn row_filter_outside_the_replica_identity_fails_the_task_but_not_the_application() {
     let filter = "objects.0.where: \"note <> 'hidden'\"";
-    let mut task = CdcTask::named("filtered").schema(IDENTITY_FULL).with(filter).start();
+    let mut task =
+        CdcTask::named("filtered").schema(IDENTITY_FULL).with(filter).with(ON_SERVER).start();
     task.sql("INSERT INTO t VALUES (1, 'x'), (2, 'x'), (3, 'hidden')");
     assert_eq!(task.delivered(), ["INSERT t 1", "INSERT t 2"]);
     task.sql("ALTER TABLE t REPLICA IDENTITY DEFAULT");
@@ -64,7 +66,7 @@ fn row_filter_outside_the_replica_identity_fails_the_task_but_not_the_applicatio
     // Resumed without a repair, the task runs until it needs the missing old value, then reports
     // the remaining remedy.
     task.run("resume");
-    task.wait_for_error("Failed", &["old value of column note", "remove the table's `where`"]);
+    task.wait_for_error("Failed", &["old value of column note", "by a pattern"]);
     cluster().apply(task.document.clone().without("objects.0.where"), "");
     task.resume();
     assert_eq!(task.delivered(), ["INSERT t 1", "INSERT t 2", "UPDATE t 1"]);

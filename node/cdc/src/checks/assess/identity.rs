@@ -3,7 +3,9 @@
 //! partitioning and the row filter.
 
 use tidewire_shared::Remedy;
-use tidewire_shared::documents::spec::{ObjectRule, PartitionPolicy, PostgresTask, RecordKey};
+use tidewire_shared::documents::spec::{
+    FilterOn, ObjectRule, PartitionPolicy, PostgresTask, RecordKey,
+};
 
 use super::{Assessor, TableProblem, TableProblemKind};
 use crate::replication::publish::{
@@ -234,7 +236,8 @@ fn published_generated_columns(
     }
 
     let list = [rule.columns.include.clone(), filter_column_names(rule)].concat();
-    let has_list = table.kind == RelationKind::Table
+    let has_list = assessor.task.source.filter_on == FilterOn::Server
+        && table.kind == RelationKind::Table
         && !rule.columns.include.is_empty()
         && list.iter().all(|name| is_listable(table, name))
         && identity_columns(table)

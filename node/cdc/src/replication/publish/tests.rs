@@ -80,6 +80,17 @@ fn filtered(filter: &str) -> impl FnOnce(&mut ObjectRule) {
 }
 
 #[test]
+fn server_filters_only_on_request() {
+    let mut rule =
+        ObjectRule { tables: vec![name("orders")], topic: "orders".into(), ..Default::default() };
+    rule.filter = "id > 5".into();
+    rule.columns.include = vec!["id".into()];
+    let tables = TaskTables::new(&[rule]).expect("tables");
+    assert_eq!(server_filtered_tables(&tables, FilterOn::default()), []);
+    assert_eq!(server_filtered_tables(&tables, FilterOn::Server), [name("orders")]);
+}
+
+#[test]
 fn row_filter_pushdown_requires_identity_columns() {
     let pushed = |filter: &str, facts: &TableFacts, version| {
         plans(filtered(filter), facts, version).changes.tables[0].row_filter.clone()

@@ -1,5 +1,6 @@
 //! Copies a row message into a batch, with one byte copy per tuple and one small struct per column.
 
+use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::Operations;
 
 use super::Charset;
@@ -12,6 +13,7 @@ use crate::values::data_type::binary::hex_digits;
 use crate::values::facts::ReplicaIdentity;
 use crate::values::oversized::omitted_bytes;
 use crate::values::pgoutput::{TupleColumn, TupleCursor, TupleHeader, TupleKind};
+use crate::values::remedy::then_repair;
 
 /// The locations in a batch of one row message's images.
 #[derive(Clone, Copy, Debug)]
@@ -152,9 +154,16 @@ fn keep_undecidable(
     (operation.is_in(operations) || (split && any)).then_some(operation)
 }
 
-/// The remedy for a row whose filter cannot be evaluated.
-pub(super) const REMOVE_WHERE_REMEDY: &str = "remove the table's `where` from the task document; setting REPLICA \
-     IDENTITY FULL on the table and all its partitions fixes only later changes";
+/// Returns the remedy for a row whose filter cannot be evaluated. It keeps the filter, because
+/// removing it would deliver the rows that it hides.
+#[cold]
+pub(super) fn unfilterable_remedy() -> Remedy {
+    let identity = "set REPLICA IDENTITY FULL on the table and all its partitions";
+    let skip = "select the table by a pattern such as /schema\\.table/ instead of its name, so that \
+                the task skips the changes that lack the value";
+    let resume = Remedy::run("resume the task", "tidewire task resume <task>");
+    then_repair(Remedy::from(identity).then(Remedy::apply(skip)).then(resume))
+}
 
 #[cold]
 fn no_old_row() -> RowError {

@@ -120,7 +120,7 @@ impl RowRejection {
                     index.map_or("(excluded from the output)", column)
                 ),
                 "set onBadRecord: {deadLetterTopic: …} to send such rows there, with invalid \
-                 values in hexadecimal, or remove the table's `where` from the task document",
+                 values in hexadecimal, even if `where` would not match them",
             ),
             Self::NoOldRow => (
                 "update is missing its old row: the table has REPLICA IDENTITY FULL, but one of \

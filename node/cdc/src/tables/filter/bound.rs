@@ -160,6 +160,15 @@ impl Binder<'_> {
             (Some(column), _) | (None, Some(column)) => column,
         };
 
+        // A condition keeps its meaning if a migration turns a numeric column into text.
+        let is_number = |operand| matches!(operand, &Operand::Number(_) | &Operand::ListNumber(_));
+        let class = match class {
+            TypeClass::Text | TypeClass::Padded if is_number(left) || is_number(right) => {
+                TypeClass::NumberAsText
+            }
+            class => class,
+        };
+
         let by_equality =
             matches!(comparison, ComparisonOperator::Equal | ComparisonOperator::NotEqual);
         if class == TypeClass::Opaque || (!by_equality && !class.is_ordered()) {
@@ -182,7 +191,7 @@ impl Binder<'_> {
     }
 
     /// Whether PostgreSQL accepts the condition as a publication row filter, which cannot use
-    /// user-defined types such as domains and enums.
+    /// user-defined types such as domains and enums, or compare text with a number.
     fn can_push_down(&self, node: &Node) -> bool {
         let is_built_in = |at: usize| {
             self.columns.get(at).is_some_and(|column| {
@@ -199,6 +208,7 @@ impl Binder<'_> {
                 parts.iter().all(|part| self.can_push_down(part))
             }
             Node::Not(part) => self.can_push_down(part),
+            Node::Compare(TypeClass::NumberAsText, ..) => false,
             Node::Compare(_, left, _, right) => is_allowed(left) && is_allowed(right),
             Node::IsNull(at) | Node::Like(at, _) => is_built_in(*at),
             Node::Constant(_) => true,
@@ -266,7 +276,9 @@ fn text_sql(text: &str) -> String {
 
 fn expected_literal(class: TypeClass) -> &'static str {
     match class {
-        TypeClass::Exact | TypeClass::Float4 | TypeClass::Float8 => "an unquoted number",
+        TypeClass::Exact | TypeClass::Float4 | TypeClass::Float8 | TypeClass::NumberAsText => {
+            "a number"
+        }
         TypeClass::Bool => "TRUE or FALSE",
         TypeClass::Uuid => "a uuid",
         TypeClass::Date => "'YYYY-MM-DD'",
@@ -278,8 +290,15 @@ fn expected_literal(class: TypeClass) -> &'static str {
 /// Converts a literal to PostgreSQL's output format. Returns `None` if it is invalid for `class`.
 fn literal_of(class: TypeClass, literal: &Operand) -> Option<String> {
     match (class, literal) {
-        (TypeClass::Exact, Operand::Number(digits) | Operand::ListNumber(digits)) => {
-            Some(digits.clone())
+        (
+            TypeClass::Exact | TypeClass::NumberAsText,
+            Operand::Number(digits) | Operand::ListNumber(digits),
+        ) => Some(digits.clone()),
+        // As in SQL, a quoted number takes the type of its column, which may have been text.
+        (TypeClass::Exact | TypeClass::Float4 | TypeClass::Float8, Operand::Text(text))
+            if is_plain_number(text) =>
+        {
+            literal_of(class, &Operand::ListNumber(text.clone()))
         }
         (TypeClass::Float4, Operand::ListNumber(digits)) => {
             digits.parse::<f32>().is_ok_and(f32::is_finite).then(|| digits.clone())
@@ -308,6 +327,13 @@ fn literal_of(class: TypeClass, literal: &Operand) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// Whether `text` is a decimal number, with at most a minus sign and a fraction.
+fn is_plain_number(text: &str) -> bool {
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    unsigned.splitn(2, '.').all(is_digits)
 }
 
 /// Validates a UUID with hyphens, and returns it in lower case, as PostgreSQL prints it.
@@ -413,6 +439,12 @@ fn evaluate<'v>(
             };
             match class.compare(one, other) {
                 Some(order) => Ok(Some(satisfies(*comparison, order))),
+                // Text that is no number differs from every number, and has no order among them.
+                None if *class == TypeClass::NumberAsText => Ok(match comparison {
+                    ComparisonOperator::Equal => Some(false),
+                    ComparisonOperator::NotEqual => Some(true),
+                    _ => None,
+                }),
                 None => Err(UnavailableColumn(match (left, right) {
                     (Term::Column(at), _) | (_, Term::Column(at)) => *at,
                     _ => 0,
@@ -525,12 +557,36 @@ mod tests {
     }
 
     #[test]
+    fn condition_selects_the_same_rows_after_its_column_changes_type() {
+        const NUMBERS: [u32; 5] = [23, 20, 1700, 700, 701];
+        const TEXTS: [u32; 3] = [25, 1043, 1042];
+        let matches = |text: &str, type_oid, value: &'static str| {
+            let condition = FilterCondition::parse(text).expect(text);
+            let bound = condition.bind(&[column("tenant", type_oid)]).expect(text);
+            bound.matches(&|_| ColumnValue::Text(value.as_bytes())).expect(text)
+        };
+
+        for type_oid in NUMBERS.into_iter().chain(TEXTS) {
+            for text in ["tenant = 7", "tenant = '7'", "tenant IN (5, 7)", "tenant < 8"] {
+                assert!(matches(text, type_oid, "7"), "{text} on {type_oid}");
+                assert!(!matches(text, type_oid, "70"), "{text} on {type_oid}");
+            }
+        }
+        assert!(!matches("tenant <> 7", 25, "7.00"));
+        assert!(matches("tenant <> 7", 25, "acme"));
+        for text in ["tenant = 7", "tenant < 8", "NOT tenant < 8"] {
+            assert!(!matches(text, 25, "acme"), "{text}");
+        }
+    }
+
+    #[test]
     fn rejects_invalid_and_unsupported_conditions() {
         for text in [
             "",
             "id",
             "id = ",
             "id = 'x'",
+            "id = '1) OR (true'",
             "note < 'x'",
             "doc = 'x'",
             "mood < 'sad'",
@@ -573,6 +629,7 @@ mod tests {
             )
         );
         assert_eq!(sql("mood = 'sad'"), None);
+        assert_eq!(sql("note = 7"), None);
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub(super) enum TypeClass {
     Text,
     /// `char(n)`, compared without trailing spaces.
     Padded,
+    /// Text that a condition compares with a number, as after a migration from a numeric type.
+    NumberAsText,
     Uuid,
     Date,
     Timestamp,
@@ -62,6 +64,7 @@ impl TypeClass {
     pub(super) fn compare(self, left: &str, right: &str) -> Option<Ordering> {
         match self {
             Self::Exact => exact(left, right),
+            Self::NumberAsText => exact(left.trim_end_matches(' '), right.trim_end_matches(' ')),
             Self::Float4 => Some(floats(float4(left)?, float4(right)?)),
             Self::Float8 => Some(floats(float8(left)?, float8(right)?)),
             Self::Padded => Some(left.trim_end_matches(' ').cmp(right.trim_end_matches(' '))),

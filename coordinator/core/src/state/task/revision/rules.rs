@@ -55,6 +55,7 @@ const RULES: &[(&str, Mutability)] = &[
     ("source.hypertables", Mutable),
     // The slot stays on its server until a recovery replaces it.
     ("source.readFrom", Mutable),
+    ("source.filterOn", Mutable),
     ("target.connection", Mutable),
     ("target.brokers", Mutable),
     ("target.security", Mutable),

@@ -4,7 +4,7 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 
 use super::super::relations::{IncludedTable, RelationEntry};
-use super::super::rows::{self, ImageLocations, REMOVE_WHERE_REMEDY, RowError};
+use super::super::rows::{self, ImageLocations, RowError};
 use super::super::{DecodeError, DecoderOptions};
 use super::{ChangeDecoder, IncomingTransaction, UnresolvedTopic, catalog, truncate};
 use crate::stream::batch::ChangeBatch;
@@ -140,7 +140,7 @@ impl ChangeDecoder {
             return Ok(());
         }
         let error = DecodeError::malformed(self.current_lsn(), reason).with_table(name);
-        Err(if is_unfilterable { error.remedy(REMOVE_WHERE_REMEDY) } else { error })
+        Err(if is_unfilterable { error.remedy(rows::unfilterable_remedy()) } else { error })
     }
 
     /// Decodes a durable row again, without its effects on snapshots and the catalog.

@@ -59,7 +59,9 @@ pub(in crate::stream::decode) fn has_ambiguous_column(
     table: Option<&TableFacts>,
     catalog: &Catalog,
 ) -> bool {
-    if !tables.omits_generated() || !hides_any_column(message, rule) {
+    // An `include` list delivers the columns that it names, whether or not they are generated.
+    let is_listed = !rule.columns.include.is_empty();
+    if !tables.omits_generated() || is_listed || !hides_any_column(message, rule) {
         return false;
     }
     let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
