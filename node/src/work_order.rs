@@ -28,7 +28,6 @@ use tidewire_supervisor::fault_point;
 use tokio::sync::Semaphore;
 
 use crate::cdc::work_order::clean_up::{CleanUpOccasion, clean_source};
-use crate::cdc::work_order::parse_postgres;
 use crate::cdc::work_order::reposition::{ExecutingNode, release_slot};
 use crate::clock::wall_now;
 use crate::copy::groups::failback;
@@ -206,7 +205,7 @@ pub(crate) async fn precheck(
     let spec = parse(order.spec)?;
     check_secrets(&spec)?;
     let name = spec.name().clone();
-    let previous = order.before.and_then(|previous| parse_postgres(Some(previous)).ok());
+    let previous = order.before.map(|previous| parse(Some(previous))).transpose()?;
 
     let (mut items, clusters) = match spec {
         TaskSpec::PostgresToKafka(task) => {
@@ -221,7 +220,7 @@ pub(crate) async fn precheck(
                 &task,
                 &shard,
                 positions_in,
-                previous.as_ref(),
+                previous.as_ref().and_then(TaskSpec::as_postgres),
                 context,
             )
             .await?

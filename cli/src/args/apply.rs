@@ -22,8 +22,8 @@ pub(crate) struct ApplyArgs {
     /// declares nor uses. Asks first.
     #[arg(long)]
     pub(crate) prune: bool,
-    /// Confirm what --prune deletes.
-    #[arg(short, long, requires = "prune")]
+    /// Confirm what --prune deletes, and edits that make hidden rows or columns visible.
+    #[arg(short, long)]
     pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) tasks: TaskOptions,

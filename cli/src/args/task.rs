@@ -21,6 +21,9 @@ pub(crate) enum TaskCommand {
         /// Task document; `-` reads stdin.
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
+        /// Skip the confirmation prompt of an edit that makes hidden rows or columns visible.
+        #[arg(short, long)]
+        yes: bool,
         #[command(flatten)]
         options: TaskOptions,
     },

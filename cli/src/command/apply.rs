@@ -14,7 +14,7 @@ use self::documents::check_waivers;
 pub(super) use self::documents::{DocumentEntry, check_references, load};
 use super::task::change;
 use super::{alert, confirm, connection, for_each, task};
-use crate::args::apply::{ApplyArgs, DeleteDocumentsArgs, TaskOptions, WaiveArgs};
+use crate::args::apply::{ApplyArgs, DeleteDocumentsArgs, WaiveArgs};
 use crate::output::apply::applied_table;
 use crate::output::{OutputFormat, print};
 
@@ -45,7 +45,7 @@ pub(super) async fn run(
         if !args.yes {
             prune::confirm(&undeclared)?;
         }
-        match Box::pin(apply_all(client, &mut entries, &args.tasks, format)).await {
+        match Box::pin(apply_all(client, &mut entries, &args, format)).await {
             Ok(()) => prune::delete(client, &mut undeclared, format).await,
             failed => failed,
         }
@@ -97,10 +97,17 @@ pub(super) async fn delete(
 async fn apply_all(
     client: &AdminClient,
     entries: &mut [DocumentEntry],
-    options: &TaskOptions,
+    args: &ApplyArgs,
     format: OutputFormat,
 ) -> Result<(), CommandError> {
+    let options = &args.tasks;
     for entry in entries.iter_mut() {
+        // Ask only now, because the precheck needs the connections that precede the task.
+        if !args.yes
+            && let Some(spec) = entry.spec()
+        {
+            Box::pin(confirm::revealing_edit(client, spec)).await?;
+        }
         if let Err(failure) = Box::pin(apply(client, entry, &options.waive, format)).await {
             // An earlier attempt may have taken effect before the coordinators stopped answering.
             let is_unknown = failure.exit == ExitStatus::Unreachable;

@@ -3,10 +3,14 @@
 use std::io::{BufRead, IsTerminal, Write};
 
 use tidewire_client::status::ParsedTask;
-use tidewire_client::{AdminClient, CommandError};
-use tidewire_shared::{Desired, TaskName};
+use tidewire_client::{AdminClient, CommandError, ExitStatus};
+use tidewire_proto::convert::required as required_field;
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
+use tidewire_shared::{Desired, Phase, TaskName, TaskSpec};
 
+use super::task::change;
 use super::wait;
+use crate::args::apply::WaiveArgs;
 use crate::terminal::escape_line;
 
 /// On a terminal, asks for confirmation before deleting a task whose desired state is running.
@@ -47,6 +51,69 @@ pub(super) async fn termination(client: &AdminClient, name: &TaskName) -> Result
         &format!("is {phase}, and can never run again once it is terminated"),
         "Terminate",
     )
+}
+
+/// On a terminal, asks for confirmation before an edit makes hidden rows or columns visible, or if
+/// the precheck cannot rule that out. A stored waiver of the item confirms no later edit.
+///
+/// # Errors
+/// If the user declines or the task cannot be fetched.
+pub(super) async fn revealing_edit(
+    client: &AdminClient,
+    spec: &TaskSpec,
+) -> Result<(), CommandError> {
+    if !is_interactive() {
+        return Ok(());
+    }
+    let Some(warning) = revealed_by(client, spec).await? else { return Ok(()) };
+
+    let object = format!("task {}", spec.name());
+    let mut screen = std::io::stderr().lock();
+    let is_shown = warning.iter().all(|line| writeln!(screen, "{}", escape_line(line)).is_ok());
+    let question = format!("Apply the edit of {object}? [y/N] ");
+    if is_shown && confirm(&question, &mut std::io::stdin().lock(), &mut screen) {
+        return Ok(());
+    }
+    Err(CommandError::invalid(object, "was not changed").remedy("answer y or add --yes to confirm"))
+}
+
+/// Returns the lines that say what applying `spec` may reveal, or `None` if it reveals nothing.
+async fn revealed_by(
+    client: &AdminClient,
+    spec: &TaskSpec,
+) -> Result<Option<Vec<String>>, CommandError> {
+    let Some(edited) = spec.as_postgres() else { return Ok(None) };
+    let task = match wait::get(client, spec.name()).await {
+        Err(failure) if failure.exit == ExitStatus::NotFound => return Ok(None),
+        task => task?,
+    };
+    let current: TaskSpec = required_field("spec", task.spec.clone())?;
+    let has_other_rules = current.as_postgres().is_some_and(|it| it.objects != edited.objects);
+    if !has_other_rules || task.is(Phase::NotStarted) {
+        return Ok(None);
+    }
+
+    let unknown = |cause: &str| {
+        Some(vec![format!(
+            "this edit may make hidden data visible, which was not checked: {cause}"
+        )])
+    };
+    let report = match change::precheck(client, spec, &WaiveArgs::default()).await {
+        Ok(report) => report,
+        Err(failure) => return Ok(unknown(&failure.message)),
+    };
+    Ok(match report.items.iter().find(|item| item.name == CheckItem::REVEALED_DATA) {
+        Some(item) if item.result == CheckResult::Pass => None,
+        Some(item) => {
+            let found = item.found.lines().map(|line| format!("  {line}"));
+            Some(std::iter::once(format!("{}:", item.message)).chain(found).collect())
+        }
+        None if change::is_unstarted(&task) => None,
+        None => match report.items.iter().find(|item| item.blocks()) {
+            Some(failed) => unknown(&failed.fault().to_string()),
+            None => unknown("the node that ran the precheck has an earlier release"),
+        },
+    })
 }
 
 pub(super) fn is_interactive() -> bool {

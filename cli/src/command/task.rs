@@ -51,8 +51,8 @@ pub(super) async fn run(
     format: OutputFormat,
 ) -> Result<(), CommandError> {
     match command {
-        TaskCommand::Apply { file, options } => {
-            Box::pin(apply(client, &file, options, format)).await
+        TaskCommand::Apply { file, yes, options } => {
+            Box::pin(apply(client, &file, yes, options, format)).await
         }
         TaskCommand::Precheck(args) => {
             precheck(&client.with_default_timeout(WORK_TIMEOUT), args, format).await
@@ -131,11 +131,15 @@ pub(super) async fn run(
 async fn apply(
     client: &AdminClient,
     file: &Path,
+    yes: bool,
     options: TaskOptions,
     format: OutputFormat,
 ) -> Result<(), CommandError> {
     let spec = input::task(file, format)?;
     let name = spec.name().clone();
+    if !yes {
+        Box::pin(confirm::revealing_edit(client, &spec)).await?;
+    }
     let (task, outcome) = change::apply(client, spec, options.waive.clone(), format).await?;
     let started = Box::pin(change::start_if_requested(client, &name, task, &options, format)).await;
     if !change::is_rejected(&started) {

@@ -9,6 +9,7 @@ mod pages;
 mod pictures;
 mod problems;
 mod records;
+mod revealing_edit;
 mod wizard;
 mod wizard_choices;
 

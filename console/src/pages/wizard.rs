@@ -141,7 +141,10 @@ pub(crate) async fn step(cx: Arc<RequestContext>) -> PageResult {
         WizardStep::Objects => objects::submit(&cx, draft).await,
         WizardStep::Mapping => mapping::submit(&cx, draft)?,
         WizardStep::Options => options::submit(&cx, draft),
-        WizardStep::Precheck => precheck::submit(&cx, draft).await?,
+        WizardStep::Precheck => match precheck::confirmation(&cx, draft) {
+            Some(page) => return page,
+            None => precheck::submit(&cx, draft).await?,
+        },
     };
     redirect(&other_page.unwrap_or_else(|| destination(&cx, draft, step)))
 }

@@ -22,14 +22,15 @@ use tidewire_delivery::writers::SourceIdentity;
 use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::precheck::CONNECT_TIMEOUT;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_postgres::SourceConnector;
 use tidewire_postgres::precheck::TaskObjects;
+use tidewire_postgres::{SourceConnector, Sql};
 use tidewire_registry::RegistryClient;
 use tidewire_shared::documents::spec::{Delivery, Managed, ObjectRule, PostgresTask, TableName};
 use tidewire_shared::documents::topic_name;
 use tidewire_shared::status::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::{
-    ClusterId, Epoch, Fault, FaultKind, Remedy, RetryClass, ShardId, TaskSpec, TopicId,
+    ClusterId, Epoch, Fault, FaultKind, Remedy, RetryClass, SecretRef, ShardId, TableOid, TaskSpec,
+    TopicId,
 };
 
 use super::publication::SourceObjects;
@@ -89,15 +90,10 @@ pub(crate) async fn precheck(
     // The spec under which the task has run, or `None` if it has no position yet.
     let running = positions_in.map(|_| previous.unwrap_or(spec));
 
-    let (listed, listing_fault) = match list_tables(cluster, spec, shard, running).await {
-        Ok(listed) => (listed, None),
-        // A permanent error is dropped: another precheck item explains it, and an update may be
-        // what fixes it.
-        Err(fault) => {
-            (Vec::new(), Some(fault).filter(|fault| fault.retry_class() != RetryClass::Permanent))
-        }
-    };
-    let mut tables = match objects::resolve(&spec.objects, &spec.source.database, &listed) {
+    // Without a listing, the other items still run, because they may explain its failure.
+    let listing = list_tables(cluster, spec, shard, running).await;
+    let listed = listing.as_deref().unwrap_or_default();
+    let mut tables = match objects::resolve(&spec.objects, &spec.source.database, listed) {
         Ok(tables) => tables,
         Err(error) => return Ok((vec![unresolved_tables(error)], ClusterIds::default())),
     };
@@ -113,8 +109,7 @@ pub(crate) async fn precheck(
             heartbeat: heartbeat.as_ref(),
         };
         let source = source(cluster, spec, shard)?;
-        let facts = tidewire_postgres::precheck::precheck(&source, task_objects).await?;
-        listing_fault.map_or(Ok(facts), Err)
+        tidewire_postgres::precheck::precheck(&source, task_objects).await
     };
 
     let target_spec = spec.clone();
@@ -137,7 +132,7 @@ pub(crate) async fn precheck(
     let mut items = check_source(&SourceInput {
         spec,
         tables: &tables,
-        listed: &listed,
+        listed: listing.as_deref(),
         slot: &names.slot,
         publication: &names.publication,
         started_before: positions_in.is_some(),
@@ -221,14 +216,36 @@ async fn list_tables(
     }
     let mut sql = source(cluster, spec, shard)?.connect().await?;
     let mut listed = TableSelection::new(spec, Some(shard)).list(&mut sql).await?;
-    if let Some(mut objects) = running.map(|running| SourceObjects::new(running, shard)) {
-        objects.resolve(&mut sql).await?;
-        let waiting = objects.would_defer(&mut sql).await?;
-        listed.retain(|table| {
-            !table.ancestors.iter().chain([&table.oid]).any(|oid| waiting.contains(oid))
-        });
-    }
+    let Some(running) = running else { return Ok(listed) };
+
+    let waiting = match waiting_tables(&mut sql, running, shard).await {
+        Ok(waiting) => waiting,
+        // The update may be what fixes the running spec. No table is then exempt from the checks.
+        Err(fault) if fault.retry_class() == RetryClass::Permanent => return Ok(listed),
+        Err(fault) => return Err(fault),
+    };
+    listed.retain(|table| {
+        !table.ancestors.iter().chain([&table.oid]).any(|oid| waiting.contains(oid))
+    });
     Ok(listed)
+}
+
+/// Returns the tables that a startup with the `running` spec would defer.
+async fn waiting_tables(
+    sql: &mut Sql,
+    running: &PostgresTask,
+    shard: &ShardId,
+) -> Result<Vec<TableOid>, Fault> {
+    // The salts have no part in that, and this node may be unable to read those of the old spec.
+    let mut running = running.clone();
+    let masks = running.objects.iter_mut().flat_map(|rule| &mut rule.masks);
+    for hash in masks.filter_map(|mask| mask.hash.as_mut()) {
+        hash.salt = SecretRef::Value(String::new());
+    }
+
+    let mut objects = SourceObjects::new(&running, shard);
+    objects.resolve(sql).await?;
+    objects.would_defer(sql).await
 }
 
 /// Lists the topics of a task's target.

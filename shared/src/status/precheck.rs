@@ -61,6 +61,8 @@ impl CheckItem {
     pub const NOT_RUN: &str = "precheck";
     /// The name of the item that a user overrides to share topics with other writers.
     pub const TOPIC_COLLISION: &str = "topic_collision";
+    /// The name of the item that lists the hidden rows and columns which an edit would deliver.
+    pub const REVEALED_DATA: &str = "revealed_data";
 
     /// Describes the finding as an error. What was found comes first, because it is the subject of
     /// the message if a server or a secret could not be used.

@@ -6,16 +6,12 @@
 use std::time::{Duration, Instant};
 
 use tidewire_client::status::ParsedTask;
-use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
+use tidewire_client::{AdminClient, CommandError, ExitStatus};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::admin::v1::precheck_task_request::Subject;
-use tidewire_proto::convert::required;
-use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Desired, Fault, FaultKind, Phase, Remedy, TaskSpec};
 
 use crate::args::apply::WaiveArgs;
 use crate::command::apply::{self, DocumentEntry};
-use crate::command::task::WORK_TIMEOUT;
 use crate::command::task::change::{self, is_unstarted};
 use crate::command::wait;
 use crate::output::OutputFormat;
@@ -194,11 +190,7 @@ async fn precheck(
     waive: &WaiveArgs,
 ) -> Result<(), CommandError> {
     let object = format!("task {}", spec.name());
-    let subject = Some(Subject::Spec(spec.clone().into()));
-    let request = pb::PrecheckTaskRequest { subject, waive: Some(waive.clone().into()) };
-    let client = client.with_default_timeout(WORK_TIMEOUT);
-    let report = client.call(&object, request, Admin::precheck_task).await?.report;
-    let mut report: PrecheckReport = required("report", report)?;
+    let mut report = change::precheck(client, spec, waive).await?;
     // Ignore a stored override of the precheck item for columns, unless this run repeats the
     // override. The stored override would also accept a mask that has been mistyped since.
     for item in &mut report.items {

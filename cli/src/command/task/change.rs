@@ -3,9 +3,13 @@
 use tidewire_client::status::ParsedTask;
 use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, request_id};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::admin::v1::precheck_task_request::Subject;
+use tidewire_proto::convert::required;
+use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Desired, Phase, TaskName, TaskSpec};
 use tonic::{Request, Response, Status};
 
+use super::WORK_TIMEOUT;
 use crate::args::apply::{TaskOptions, WaiveArgs};
 use crate::command::wait;
 use crate::output::{OutputFormat, progress};
@@ -31,6 +35,19 @@ pub(crate) async fn start(
     let request = pb::TaskRequest { request_id: request_id(), name: name.to_string(), waive };
     let response = client.call(&format!("task {name}"), request, Admin::start_task).await?;
     wait::prechecked(client, name, response.task.unwrap_or_default(), format).await
+}
+
+/// Prechecks a spec without applying it.
+pub(crate) async fn precheck(
+    client: &AdminClient,
+    spec: &TaskSpec,
+    waive: &WaiveArgs,
+) -> Result<PrecheckReport, CommandError> {
+    let subject = Some(Subject::Spec(spec.clone().into()));
+    let request = pb::PrecheckTaskRequest { subject, waive: Some(waive.clone().into()) };
+    let client = client.with_default_timeout(WORK_TIMEOUT);
+    let object = format!("task {}", spec.name());
+    Ok(required("report", client.call(&object, request, Admin::precheck_task).await?.report)?)
 }
 
 /// Creates or updates a task. If the update needs a precheck, waits until it takes effect. Returns

@@ -19,6 +19,7 @@ mod repair_schedule;
 mod replaced_server;
 mod replica_identity;
 mod restrictions;
+mod revealing_edits;
 mod rule_edits;
 mod scans;
 mod schema_changes;

@@ -9,11 +9,12 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::required;
 use tidewire_shared::TaskSpec;
-use tidewire_shared::status::precheck::SuggestedSetting;
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport, SuggestedSetting};
 
 use super::{WizardDraft, WizardFrame, WizardStep, connections};
 use crate::context::{PageResult, RequestContext};
 use crate::format::FormatText;
+use crate::pages::confirm::Confirmation;
 use crate::pages::precheck::{PrecheckForm, WaiverOptions, update_waivers};
 use crate::pages::task::{self, ReportedTask};
 use crate::remedy::RenderRemedy;
@@ -66,6 +67,36 @@ fn changed_lines(old: &str, new: &str) -> Vec<(ChangeTag, String)> {
     changes.map(|change| (change.tag(), change.value().trim_end().to_owned())).collect()
 }
 
+/// Returns the report of the draft's present document, if a precheck has run for it.
+fn current_report(draft: &WizardDraft) -> Option<&PrecheckReport> {
+    match &draft.precheck {
+        Some((checked, Ok(report))) if *checked == draft.document => Some(report),
+        _ => None,
+    }
+}
+
+/// Returns the page that asks before an edit makes hidden data visible, unless the request is the
+/// answer to that page. An answer counts only for the report that the page has shown.
+pub(super) fn confirmation(cx: &RequestContext, draft: &WizardDraft) -> Option<PageResult> {
+    if !cx.params.has("apply") {
+        return None;
+    }
+    let report = current_report(draft)?;
+    let item = report
+        .items
+        .iter()
+        .find(|item| item.name == CheckItem::REVEALED_DATA && item.result != CheckResult::Pass)?;
+
+    let checked_at = report.at_ms.to_string();
+    let confirmation = Confirmation::new(cx, "Reveal and apply", cx.uri.path());
+    if confirmation.is_given() && cx.params.get("checked") == checked_at {
+        return None;
+    }
+    let confirmation = confirmation.with_question("Make hidden data visible?");
+    let effects = std::iter::once(item.message.as_str()).chain(item.found.lines());
+    Some(confirmation.repeating(["apply"]).with_field("checked", checked_at).ask(effects))
+}
+
 pub(super) async fn submit(
     cx: &RequestContext,
     draft: &mut WizardDraft,
@@ -79,7 +110,8 @@ pub(super) async fn submit(
     else {
         return Ok(None);
     };
-    if cx.params.has("apply") {
+    // An edit needs a report, which says what it reveals. Another tab may have changed the draft.
+    if cx.params.has("apply") && (draft.base.is_none() || current_report(draft).is_some()) {
         return Box::pin(apply(cx, draft, spec)).await.map(Some);
     }
     update_waivers(&mut draft.waive, &cx.params);

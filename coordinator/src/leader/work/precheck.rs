@@ -15,12 +15,14 @@ use super::input::copy_shards;
 use crate::leader::neighbours::{neighbours, slot_owners};
 use crate::leader::observation::wire_hint;
 use crate::leader::{LeaderHandle, cluster_id_check};
+use crate::vault::Vault;
 
 /// Builds the order that prechecks `spec` as the next revision of `task`. `for_node` is the same
 /// spec with its connections and secrets resolved. If `task` is `None`, the spec's name
 /// distinguishes it from the other tasks.
 pub(super) fn precheck_order(
     state: &ClusterState,
+    vault: &Vault,
     task: Option<&Task>,
     spec: &Arc<TaskSpec>,
     for_node: wire::TaskSpec,
@@ -31,8 +33,6 @@ pub(super) fn precheck_order(
     let newest = shards
         .filter_map(|(_, shard)| shard.checkpoint())
         .max_by_key(|checkpoint| checkpoint.at_ms);
-    // The stored secrets of the running spec stay encrypted.
-    let running_spec = started.and_then(|task| state.resolve(task.spec()).ok());
     Precheck {
         spec: Some(for_node),
         task_id: id.map(TaskId::to_string).unwrap_or_default(),
@@ -40,12 +40,29 @@ pub(super) fn precheck_order(
         neighbours: neighbours(state, id, spec),
         slot_owners: slot_owners(state, id, spec),
         shards: started.map(copy_shards).unwrap_or_default(),
-        before: running_spec.map(|spec| spec.as_ref().clone().into()),
+        before: started.map(|task| running_spec(state, vault, task).into()),
         position: newest.map(|checkpoint| wire_hint(checkpoint.hint)),
         restored_at_ms: state.restored().unwrap_or_default().at_ms,
         is_stopped: task.is_some_and(|task| !task.may_run()),
         is_continued: task.is_some_and(|task| state.is_continued(task)),
     }
+}
+
+/// Returns the spec with which a node compares the next revision. Of its stored secrets, only the
+/// salts are decrypted, because they decide what the masks deliver.
+///
+/// A reference that cannot be resolved stays as it is. It then differs from every value, so the
+/// edit that replaces it counts as a change, and is not refused.
+fn running_spec(state: &ClusterState, vault: &Vault, task: &Task) -> TaskSpec {
+    let resolved = state.resolve(task.spec()).unwrap_or_else(|_| Arc::clone(task.spec()));
+    let mut spec = Arc::unwrap_or_clone(resolved);
+    let [_source, _target, _registries, salts] = spec.secrets_mut();
+    for salt in salts {
+        if let Err(fault) = vault.fill(state, [salt]) {
+            tracing::warn!(%fault, "a salt of the running revision counts as changed");
+        }
+    }
+    spec
 }
 
 /// Splits a node's response into the report and the IDs of the task's Kafka clusters.
@@ -68,7 +85,8 @@ impl LeaderHandle {
         spec: &Arc<TaskSpec>,
         task: Option<&Task>,
     ) -> Result<(PrecheckReport, Option<ClusterIds>), WorkError> {
-        let order = precheck_order(&self.handle.state(), task, spec, self.resolve_spec(spec)?);
+        let for_node = self.resolve_spec(spec)?;
+        let order = precheck_order(&self.handle.state(), &self.vault, task, spec, for_node);
         let decoded = decode_report(self.run_order(order).await?);
         decoded.map_err(|error| Fault::new(FaultKind::Internal, "precheck", error).into())
     }

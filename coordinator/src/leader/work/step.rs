@@ -29,7 +29,7 @@ pub(in crate::leader) fn step_order(
     let precheck = |spec, revision| {
         let task = state.task(id)?;
         Some(resolve(spec).map(|(spec, for_node)| {
-            let mut order = precheck_order(state, Some(task), &spec, for_node);
+            let mut order = precheck_order(state, vault, Some(task), &spec, for_node);
             if kind == WorkKind::Precheck {
                 // The spec is the current one, so there is no change to check.
                 order.before = None;

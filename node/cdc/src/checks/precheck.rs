@@ -12,6 +12,7 @@ mod exceptions;
 mod hosts;
 mod publication;
 mod records;
+mod revealed;
 mod selection;
 mod snapshot;
 mod source;

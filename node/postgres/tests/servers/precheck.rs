@@ -44,7 +44,7 @@ async fn run_checks(spec: &PostgresTask) -> Vec<CheckItem> {
     check_source(&SourceInput {
         spec,
         tables: &tables,
-        listed: &[],
+        listed: Ok(&[]),
         slot: &slot,
         publication: &publication,
         started_before: false,

@@ -57,6 +57,7 @@ const RULES: &[ItemRule] = &[
     mandatory("partition_roots", LOSES_DATA),
     overridable("child_tables"),
     overridable("column_types"),
+    overridable("revealed_data"),
     overridable("large_objects"),
     overridable("snapshot"),
     overridable("long_transactions"),

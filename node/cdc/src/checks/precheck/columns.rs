@@ -6,6 +6,7 @@ use tidewire_shared::documents::spec::{Managed, ObjectRule};
 
 use super::tables::{self, included};
 use super::{SourceInput, byte_types, selection};
+use crate::tables::objects::ListedTable;
 use crate::values::facts::{ColumnFacts, SourcePrecheck, TableFacts};
 use crate::values::identifier::{identifier, qualified};
 
@@ -14,7 +15,11 @@ use crate::values::identifier::{identifier, qualified};
 const OID: u32 = 26;
 
 /// Checks that every configured column exists and that all values can be encoded.
-pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
+pub(super) fn types(
+    input: &SourceInput<'_>,
+    facts: &SourcePrecheck,
+    candidates: &[ListedTable],
+) -> PrecheckFinding {
     let missing = missing_partition_columns(input, facts);
     if !missing.is_empty() {
         return PrecheckFinding::fail(
@@ -72,7 +77,7 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Precheck
     }
 
     let warnings = [
-        super::edits::check(input, facts),
+        super::edits::check(input, facts, candidates),
         unused_expressions(input, facts),
         generated(input, facts),
         byte_types::check(input, facts),

@@ -6,17 +6,22 @@ use tidewire_shared::documents::spec::{Delivery, ObjectRule, OnDrift};
 
 use super::{SourceInput, tables};
 use crate::stream::catalog::has_other_effect;
+use crate::tables::objects::ListedTable;
 use crate::tables::table_rules::TaskTables;
 use crate::values::facts::SourcePrecheck;
 use crate::values::identifier::qualified;
 
-pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<PrecheckFinding> {
+pub(super) fn check(
+    input: &SourceInput<'_>,
+    facts: &SourcePrecheck,
+    candidates: &[ListedTable],
+) -> Option<PrecheckFinding> {
     let before = input
         .before
         .filter(|before| input.started_before && before.objects != input.spec.objects)?;
     // Other items report rules that cannot be resolved.
     let resolve = |rules: &[ObjectRule]| {
-        TaskTables::resolve(rules, &input.spec.source.database, input.listed).ok()
+        TaskTables::resolve(rules, &input.spec.source.database, candidates).ok()
     };
     let (old, new) = resolve(&before.objects).zip(resolve(&input.spec.objects))?;
 

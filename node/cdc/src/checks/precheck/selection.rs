@@ -106,11 +106,11 @@ fn filter_has_unknown_column(table: &TableFacts, rule: &ObjectRule) -> bool {
 /// could expose a column that was meant to be excluded.
 fn unmatched_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> {
     let mut problems = Vec::new();
-    let present: Vec<_> = tables::present(input, facts).collect();
+    let present: Vec<_> = tables::described(input, facts).collect();
     for rule in input.spec.objects.iter().filter(|rule| names_columns(rule)) {
         let of_rule: Vec<_> = present
             .iter()
-            .filter(|(_, of)| of.is_some_and(|of| std::ptr::eq(of, rule)))
+            .filter(|(_, of)| std::ptr::eq(*of, rule))
             .map(|(table, _)| *table)
             .collect();
         let masked = rule.masks.iter().flat_map(|mask| &mask.columns);

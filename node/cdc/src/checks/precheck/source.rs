@@ -8,7 +8,8 @@ use tidewire_shared::{ByteSize, Fault, Remedy};
 
 use super::environment::{self, MANAGED_SLOT_PREFIX};
 use super::{
-    RELOAD, child_tables, columns, hosts, publication, snapshot, synchronous_standby, tables,
+    RELOAD, child_tables, columns, hosts, publication, revealed, snapshot, synchronous_standby,
+    tables,
 };
 use crate::replication::catch_up;
 use crate::replication::reconnect::{ExpectedSlot, confirmed_lsn};
@@ -28,8 +29,8 @@ pub struct SourceInput<'a> {
     pub spec: &'a PostgresTask,
     /// The selected tables, sorted by name.
     pub tables: &'a [ResolvedTable],
-    /// All candidate tables, if the task uses patterns.
-    pub listed: &'a [ListedTable],
+    /// All candidate tables, if the task uses patterns, or the error that prevented listing them.
+    pub listed: Result<&'a [ListedTable], &'a Fault>,
     /// Name of the task's slot.
     pub slot: &'a str,
     /// Name of the task's publication.
@@ -78,7 +79,8 @@ pub fn is_too_old(facts: &SourcePrecheck) -> bool {
 }
 
 /// Checks the source and returns the items in a fixed order. Stops after `source_connect` if the
-/// connection failed, and after `source_version` if the server is too old.
+/// connection failed, and after `source_version` if the server is too old. If the tables could not
+/// be listed, `tables_exist` fails, and the other items about tables are left out.
 #[must_use]
 pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
     let facts = match input.facts {
@@ -92,7 +94,6 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
     }
 
     let streaming = facts.slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
-    let problems = &tables::assess(input, facts);
     let mut items = vec![
         connect,
         version,
@@ -108,15 +109,12 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         capacity(facts.wal_senders, streaming, "max_wal_senders", POLARDB_RESERVED_SENDERS)
             .item("wal_senders"),
         slot(input, facts).item("slot_state"),
-        publication::check(input, facts, problems).item("publication"),
-        tables::exist(input, facts, problems).item("tables_exist"),
-        tables::keyed(input, facts, problems).item("tables_keyed"),
-        tables::logged(problems).item("tables_logged"),
-        publication::partition_roots(input, facts).item("partition_roots"),
-        child_tables::check(facts).item("child_tables"),
-        columns::types(input, facts).item("column_types"),
-        columns::large_objects(input, facts).item("large_objects"),
-        snapshot::check(input, facts, problems).item("snapshot"),
+    ];
+    match input.listed {
+        Ok(listed) => items.extend(table_items(input, facts, listed)),
+        Err(fault) => items.push(PrecheckFinding::from_fault(fault).item("tables_exist")),
+    }
+    items.extend([
         environment::long_transactions(facts).item("long_transactions"),
         hosts::slot_failover(input, facts).item("slot_failover"),
         synchronous_standby::check(&facts.environment.synchronous_standby_names)
@@ -126,13 +124,38 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         environment::slots_on_database(input, facts).item("slots_on_database"),
         environment::clock_skew(facts).item("clock_skew"),
         catch_up(input.spec, facts).item("catch_up"),
-    ];
+    ]);
 
     let size = task_size::check(input.tables.len(), "tables", input.spec.delivery);
     items.extend(size.map(|finding| finding.item("task_size")));
     if input.spec.source.read_from == ReadFrom::Standby {
         items.push(hosts::standby(input, &facts.environment.topology).item("standby"));
     }
+    items
+}
+
+/// Returns the items that depend on which tables the task selects.
+fn table_items(
+    input: &SourceInput<'_>,
+    facts: &SourcePrecheck,
+    listed: &[ListedTable],
+) -> Vec<CheckItem> {
+    let problems = &tables::assess(input, facts);
+    let mut items = vec![
+        publication::check(input, facts, problems).item("publication"),
+        tables::exist(input, facts, listed, problems).item("tables_exist"),
+        tables::keyed(input, facts, problems).item("tables_keyed"),
+        tables::logged(problems).item("tables_logged"),
+        publication::partition_roots(input, facts).item("partition_roots"),
+        child_tables::check(facts).item("child_tables"),
+        columns::types(input, facts, listed).item("column_types"),
+    ];
+    let revealed = revealed::check(input, facts, listed);
+    items.extend(revealed.map(|finding| finding.item(CheckItem::REVEALED_DATA)));
+    items.extend([
+        columns::large_objects(input, facts).item("large_objects"),
+        snapshot::check(input, facts, problems).item("snapshot"),
+    ]);
     items
 }
 

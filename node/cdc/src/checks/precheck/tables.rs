@@ -15,6 +15,7 @@ use super::SourceInput;
 pub(super) use crate::checks::assess::key;
 use crate::checks::assess::{Assessor, TableProblem, TableProblemKind};
 use crate::replication::publish::has_replica_identity;
+use crate::tables::objects::ListedTable;
 use crate::values::facts::{SourcePrecheck, TableFacts};
 use crate::values::identifier::qualified;
 
@@ -48,6 +49,18 @@ pub(super) fn present<'a>(
     input.tables.iter().filter_map(move |table| {
         facts.get(&table.name).map(|facts| (*facts, objects.get(table.rule)))
     })
+}
+
+/// Like [`present`], but also with the tables that the other checks omit because they wait, for
+/// example for their topic. Such a table joins the task without another precheck.
+pub(super) fn described<'a>(
+    input: &SourceInput<'a>,
+    observed: &'a SourcePrecheck,
+) -> impl Iterator<Item = (&'a TableFacts, &'a ObjectRule)> {
+    let objects = &input.spec.objects;
+    // No expression fails here, because the same rules have selected these tables.
+    let rule_of = move |table: &TableFacts| ObjectRule::find(objects, &table.name).ok().flatten();
+    observed.tables.iter().filter_map(move |table| Some((table, rule_of(table)?)))
 }
 
 /// Returns the only item of a precheck whose rules cannot be applied to the source's tables.
@@ -86,6 +99,7 @@ pub(super) fn of_kinds(
 pub(super) fn exist(
     input: &SourceInput<'_>,
     observed: &SourcePrecheck,
+    candidates: &[ListedTable],
     problems: &[TableProblem],
 ) -> PrecheckFinding {
     let existing: BTreeSet<_> = observed.tables.iter().map(|table| &table.name).collect();
@@ -112,7 +126,7 @@ pub(super) fn exist(
         );
     }
 
-    match unmatched_patterns(input) {
+    match unmatched_patterns(input, candidates) {
         Ok(Some(idle)) => idle,
         Ok(None) => PrecheckFinding::pass(counted(selected(input).count(), "table")),
         Err(error) => PrecheckFinding::from_fault(&error.into()),
@@ -168,7 +182,10 @@ fn similar_table<'a>(name: &TableName, tables: &'a [TableName]) -> Option<&'a Ta
 }
 
 /// Warns about include and exclude patterns that match no table, which usually indicates a typo.
-fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<PrecheckFinding>, MatchError> {
+fn unmatched_patterns(
+    input: &SourceInput<'_>,
+    candidates: &[ListedTable],
+) -> Result<Option<PrecheckFinding>, MatchError> {
     let mut idle = Vec::new();
     let mut unused_excludes = Vec::new();
     for rule in &input.spec.objects {
@@ -178,7 +195,7 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<PrecheckFinding>
             }
         }
         for pattern in &rule.exclude {
-            if !excludes_any(input, rule, pattern)? {
+            if !excludes_any(candidates, rule, pattern)? {
                 unused_excludes.push(format!("`{pattern}`"));
             }
         }
@@ -204,11 +221,11 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<PrecheckFinding>
 /// Whether `pattern` excludes a table. An exclusion also has no effect if the rule's patterns never
 /// select the table.
 fn excludes_any(
-    input: &SourceInput<'_>,
+    candidates: &[ListedTable],
     rule: &ObjectRule,
     pattern: &TablePattern,
 ) -> Result<bool, MatchError> {
-    try_any(input.listed, |table| {
+    try_any(candidates, |table| {
         Ok(try_any(&rule.patterns, |include| include.matches(&table.name))?
             && pattern.matches(&table.name)?)
     })

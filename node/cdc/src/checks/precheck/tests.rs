@@ -9,7 +9,7 @@ use tidewire_shared::status::precheck::{CheckItem, CheckResult, item_rules};
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, TopicId};
 
 use super::*;
-use crate::tables::objects::{TopicNames, resolve};
+use crate::tables::objects::{ListedTable, TopicNames, resolve};
 use crate::values::facts::{
     Capacity, ColumnFacts, PublicationFacts, PublishedTable, RelationKind, ReplicaIdentity,
     ServerFacts, SlotFacts, SlotOwner, SourceEnvironment, SourcePrecheck, TableFacts, TypeFacts,
@@ -19,6 +19,7 @@ use crate::values::facts::{
 mod agreement;
 mod environment;
 mod publication;
+mod revealed;
 mod selection;
 mod source;
 mod tables;
@@ -33,6 +34,7 @@ struct Setup {
     started_before: bool,
     slot_owners: Vec<SlotOwner>,
     other_tasks: Vec<OtherTask>,
+    listed: Result<Vec<ListedTable>, Fault>,
     source: SourcePrecheck,
     /// Replaces the facts about the source.
     source_fault: Option<Fault>,
@@ -48,6 +50,7 @@ impl Default for Setup {
             started_before: false,
             slot_owners: Vec::new(),
             other_tasks: Vec::new(),
+            listed: Ok(Vec::new()),
             source: source(),
             source_fault: None,
             target: target(),
@@ -58,7 +61,9 @@ impl Default for Setup {
 
 impl Precheck for Setup {
     fn run(&self) -> Vec<CheckItem> {
-        let mut tables = resolve(&self.spec.objects, "shop", &[]).expect("tables");
+        let listed = self.listed.as_deref();
+        let mut tables =
+            resolve(&self.spec.objects, "shop", listed.unwrap_or_default()).expect("tables");
         TopicNames::resume(&self.spec, None, []).assign(
             &self.spec.objects,
             "shop",
@@ -69,7 +74,7 @@ impl Precheck for Setup {
         let mut items = check_source(&SourceInput {
             spec: &self.spec,
             tables: &tables,
-            listed: &[],
+            listed,
             slot: SLOT,
             publication: SLOT,
             started_before: self.started_before,
@@ -321,6 +326,7 @@ fn wording_is_current() {
         publication::CASES,
         tables::CASES,
         selection::CASES,
+        revealed::CASES,
         environment::CASES,
         topics::CASES,
     ];

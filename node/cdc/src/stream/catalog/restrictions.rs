@@ -88,6 +88,41 @@ impl<'a> Restriction<'a> {
         let exclusions = rules.iter().flat_map(|rule| &rule.exclude);
         Ok(try_any(exclusions, |pattern| pattern.matches(name))?.then_some(Self::Excluded))
     }
+
+    /// Returns what `rule` delivers of the table `name` beyond this restriction. `disclosed_before`
+    /// returns how much of a column the restriction's entry delivers.
+    fn widenings<'c>(
+        self,
+        rule: &ObjectRule,
+        name: &TableName,
+        columns: &[&'c str],
+        disclosed_before: impl Fn(&ObjectRule, &str) -> Result<Disclosure, MatchError>,
+    ) -> Result<Vec<Widening<'c>>, MatchError> {
+        let Self::Narrowed(before) = self else { return Ok(vec![Widening::ExcludedRows]) };
+        let mut widenings = Vec::new();
+        if !before.filter.is_empty() && before.filter != rule.filter {
+            widenings.push(Widening::FilteredRows);
+        }
+        for column in columns {
+            if Disclosure::of(rule, name, column)? > disclosed_before(before, column)? {
+                widenings.push(Widening::HiddenColumn(column));
+            }
+        }
+        Ok(widenings)
+    }
+}
+
+/// Returns what `rule` delivers of the table `name`, although `old_rules` restrict it under
+/// `old_name`.
+pub(crate) fn widenings_of_edit<'c>(
+    old_rules: &[ObjectRule],
+    old_name: &TableName,
+    rule: &ObjectRule,
+    name: &TableName,
+    columns: &[&'c str],
+) -> Result<Vec<Widening<'c>>, MatchError> {
+    let Some(before) = Restriction::of(old_rules, old_name)? else { return Ok(Vec::new()) };
+    before.widenings(rule, name, columns, |old, column| Disclosure::of(old, old_name, column))
 }
 
 /// A table under the name with which it would be delivered.
@@ -97,8 +132,10 @@ pub(crate) struct SelectedTable<'a> {
     pub(crate) columns: &'a [&'a str],
 }
 
-/// What a table would deliver although the document restricts it under another name.
-enum Widening<'a> {
+/// What a table would deliver although the document restricts it under another name, or did
+/// before an edit.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Widening<'a> {
     ExcludedRows,
     FilteredRows,
     HiddenColumn(&'a str),
@@ -222,18 +259,7 @@ impl SelectedTable<'_> {
             return Ok(None);
         };
 
-        let Restriction::Narrowed(before) = before else {
-            return Ok(Some(Widening::ExcludedRows));
-        };
-        if !before.filter.is_empty() && before.filter != rule.filter {
-            return Ok(Some(Widening::FilteredRows));
-        }
-        for column in self.columns {
-            if Disclosure::of(rule, self.name, column)? > disclosed_before(before, column)? {
-                return Ok(Some(Widening::HiddenColumn(column)));
-            }
-        }
-        Ok(None)
+        Ok(before.widenings(rule, self.name, self.columns, disclosed_before)?.into_iter().next())
     }
 
     /// Whether the task has delivered a table under this name: another one, or this one before it
