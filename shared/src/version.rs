@@ -153,6 +153,8 @@ impl Feature {
     pub const RECORD_CUTOVER: Self = Self { version: 7, name: "recording a complete cutover" };
     /// The command that binds a request ID to the content of its request.
     pub const REQUEST_DIGESTS: Self = Self { version: 8, name: "refusing a reused request ID" };
+    /// The value `server` of `source.filterOn`.
+    pub const FILTER_ON: Self = Self { version: 8, name: "`source.filterOn`" };
 }
 
 impl fmt::Display for Feature {
@@ -192,6 +194,7 @@ impl TaskSpec {
                     .max(task.snapshot.delete_foreign_rows.then_some(Feature::FOREIGN_ROWS))
                     .max(task.snapshot.parallelism.map(|_| Feature::PARALLELISM))
                     .max((!task.source.read_from.is_default()).then_some(Feature::READ_FROM))
+                    .max((!task.source.filter_on.is_default()).then_some(Feature::FILTER_ON))
                     .max(task.format.oracle_types.then_some(Feature::ORACLE_TYPES))
                     .max(task.snapshot.verify_interval.map(|_| Feature::VERIFY_INTERVAL))
             }
