@@ -105,15 +105,16 @@ pub(crate) enum CliCommand {
   tidewire run -f /etc/tidewire/tasks --data-dir /var/lib/tidewire-run")]
     Run(Box<run::RunArgs>),
     /// Run a coordinator.
+    ///
+    /// To serve other machines, it needs the certificates of `tidewire cluster init`.
     #[command(after_help = "Examples:
-  tidewire coordinator --name c1 --listen 0.0.0.0:7400 --advertise c1.example:7400 --data-dir /var/lib/tidewire \\
-      --peers c1=c1.example:7400,c2=c2.example:7400,c3=c3.example:7400
-  tidewire coordinator --config /etc/tidewire/coordinator.yaml")]
+  tidewire coordinator --config /etc/tidewire/coordinator/coordinator.yaml
+  tidewire coordinator --name c1 --listen 127.0.0.1:7400 --data-dir /var/lib/tidewire/c1 --bootstrap")]
     Coordinator(Box<server::CoordinatorArgs>),
     /// Run a node.
     #[command(after_help = "Examples:
-  tidewire node --name node-1 --coordinators http://c1.example:7400,http://c2.example:7400
-  tidewire node --config /etc/tidewire/node.yaml")]
+  tidewire node --config /etc/tidewire/node/node.yaml
+  tidewire node --name node-1 --coordinators http://127.0.0.1:7400")]
     Node(Box<server::NodeArgs>),
     /// Serve the web console.
     ///

@@ -2,7 +2,7 @@
 //! user and rendering errors.
 
 use std::pin::Pin;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -12,7 +12,8 @@ use axum::http::Method;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{self, MethodFilter, MethodRouter};
-use tidewire_client::{AdminErrorCode, Callers, CommandError};
+use tidewire_access::TokenlessVerdict;
+use tidewire_client::{AdminErrorCode, Callers, CommandError, ExitStatus};
 use tidewire_proto::caller::v1::{Caller, GetCallerRequest};
 
 use crate::context::{App, PageResult, RequestContext};
@@ -164,7 +165,7 @@ async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
 
     let is_public = [sign_in::PATH, sign_in::SIGN_OUT_PATH].contains(&cx.uri.path());
     if !is_public {
-        match identify(&cx).await {
+        match identify(&cx, parts.extensions.get()).await {
             Ok(caller) => cx.caller = caller,
             Err(failure) if REFUSED_TOKEN.iter().any(|code| failure.has_code(*code)) => {
                 return to_sign_in(&cx);
@@ -190,17 +191,24 @@ async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
 
 /// Asks the cluster who the caller is. This happens for every request, so that a revoked token ends
 /// its sessions at once.
-async fn identify(cx: &RequestContext) -> Result<Caller, CommandError> {
-    static WARNING: Once = Once::new();
+///
+/// If the cluster names no token, it has admitted the console's own user or address. The visitor
+/// must then be one whom the console admits without a token.
+async fn identify(
+    cx: &RequestContext,
+    visitor: Option<&TokenlessVerdict>,
+) -> Result<Caller, CommandError> {
     let caller = cx.reader().call("cluster", GetCallerRequest {}, Callers::get_caller).await?;
-    if caller.token.is_empty() {
-        WARNING.call_once(|| {
-            tracing::warn!(
-                "the cluster requires no token, so every visitor of the console is an administrator"
-            );
-        });
+    if !caller.token.is_empty() {
+        return Ok(caller);
     }
-    Ok(caller)
+
+    let visitor = visitor.ok_or_else(|| CommandError::failed("visitor", "has no connection"))?;
+    let Some(refusal) = visitor.refusal() else { return Ok(caller) };
+    // A cluster that is moving to TLS accepts tokens too, so its visitors can sign in.
+    let code = if cx.session.client.is_encrypted() { "unauthenticated" } else { "not_allowed" };
+    Err(CommandError::new(ExitStatus::NotAllowed, code, &refusal.object, &refusal.message)
+        .remedy(&refusal.remedy))
 }
 
 fn to_sign_in(cx: &RequestContext) -> Response {

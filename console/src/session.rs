@@ -18,8 +18,8 @@ const SESSIONS_MAX: usize = 1_000;
 const DRAFTS_MAX: usize = 20;
 const VERIFICATIONS_MAX: usize = 20;
 
-/// What the console keeps for one signed-in browser, or for all visitors of a cluster without
-/// tokens.
+/// What the console keeps for one signed-in browser, or for all admitted visitors of a cluster
+/// without tokens.
 #[derive(Debug)]
 pub(crate) struct BrowserSession {
     pub(crate) client: AdminClient,

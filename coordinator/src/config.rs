@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tidewire_coordinator_core::LeaderTiming;
 use tidewire_coordinator_core::state::token::TokenHash;
 use tidewire_shared::{Fault, FaultKind, HostPort, NodeName, Period};
+use tidewire_tls::ClusterTlsMode;
 
 use crate::raft::restore::DATA_FILES;
 
@@ -76,9 +77,14 @@ pub struct CoordinatorConfig {
     #[serde(default = "CoordinatorConfig::default_max_connections")]
     pub max_connections: NonZeroUsize,
     /// Hash of an admin token, from `tidewire token generate`. The leader imports each hash once,
-    /// so a revoked token stays revoked. Give all coordinators the same hash.
+    /// so a revoked token stays revoked. Give all coordinators the same hash. Needs a certificate.
     #[serde(default)]
     pub admin_token_hash: Option<TokenHash>,
+    /// Make anyone who can reach this coordinator an administrator, unless it requires TLS.
+    /// Otherwise a coordinator that requires no TLS listens only on loopback, and admits only root,
+    /// its own user and the group `tidewire` without a token.
+    #[serde(default)]
+    pub allow_anyone: bool,
     /// Allow drills to kill this process while it is the leader.
     #[serde(default)]
     pub allow_drills: bool,
@@ -192,6 +198,12 @@ impl CoordinatorConfig {
         let TimingConfig { election_max, raft_heartbeat, .. } = &self.timing;
         let default = 2 * election_max.duration() + 4 * raft_heartbeat.duration();
         self.bootstrap_wait.map_or(default, Period::duration)
+    }
+
+    /// Returns whether every caller needs credentials, which is so in the TLS mode `require`.
+    #[must_use]
+    pub fn requires_tokens(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.mode == ClusterTlsMode::Require)
     }
 
     /// Returns the files in the data directory that hold the cluster.

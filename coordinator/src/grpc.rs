@@ -7,6 +7,7 @@ mod slots;
 
 use std::time::Duration;
 
+use tidewire_access::TokenlessPolicy;
 use tidewire_proto::FILE_DESCRIPTOR_SET;
 use tidewire_proto::admin::v1::admin_service_server::AdminServiceServer;
 use tidewire_proto::caller::v1::caller_service_server::CallerServiceServer;
@@ -57,6 +58,7 @@ type Serving = JoinHandle<Result<(), tonic::transport::Error>>;
 /// Serves all APIs on `socket` until `stop` is cancelled.
 pub(crate) fn serve(
     socket: TcpListener,
+    tokenless: TokenlessPolicy,
     config: &CoordinatorConfig,
     dialer: &Dialer,
     context: ApiContext,
@@ -72,8 +74,8 @@ pub(crate) fn serve(
         .add_service(health_service.max_decoding_message_size(HEALTH_REQUEST_BYTES_MAX))
         .add_service(reflection.max_decoding_message_size(SMALL_REQUEST_BYTES_MAX));
 
-    let incoming =
-        listener::incoming(socket, dialer.credentials().cloned(), config.max_connections.get());
+    let credentials = dialer.credentials().cloned();
+    let incoming = listener::incoming(socket, credentials, tokenless, config.max_connections.get());
     let serving = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_INTERVAL))

@@ -56,7 +56,7 @@ pub struct RestoreReport {
     pub notices: Vec<RestoreNotice>,
     /// Stored secrets that the key file does not decrypt.
     pub unreadable_secrets: Vec<String>,
-    /// Whether the cluster uses tokens, which only a coordinator with TLS enforces.
+    /// Whether the cluster uses tokens, and therefore needs coordinators with certificates.
     pub has_tokens: bool,
     /// The admin token that replaces the revoked tokens, if there were any.
     pub admin_token: Option<Secret>,
@@ -91,7 +91,7 @@ pub async fn restore(
         fault(source, "holds no cluster state").remedy("use another coordinator's data directory")
     })?;
 
-    let has_tokens = state.tokens().iter().next().is_some() || target.admin_token_hash.is_some();
+    let has_tokens = state.tokens().have_existed() || target.admin_token_hash.is_some();
     let replaces_tokens = has_tokens && !options.keep_tokens;
     // Block the import of the configured admin token, because the lost cluster may have imported
     // and revoked that token after the backup.

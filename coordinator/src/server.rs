@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,9 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::task::recover::recover_lost_slots;
-use crate::auth::{import_initial_token, publish_revocations};
+use crate::auth::{
+    check_tokens_have_certificate, import_initial_token, publish_revocations, tokenless_policy,
+};
 use crate::config::CoordinatorConfig;
 use crate::formation;
 use crate::grpc;
@@ -85,7 +88,11 @@ async fn serve(
     )?;
     let vault = Vault::for_config(&config)?;
     let listener = listen(&config.listen).await?;
-    let address = advertised(&config, &listener)?;
+    let bound = listener
+        .local_addr()
+        .map_err(|error| Fault::new(FaultKind::Internal, config.listen.clone(), error))?;
+    let tokenless = tokenless_policy(&config, bound)?;
+    let address = advertised(&config, bound)?;
     tracing::info!(name = config.name, listen = config.listen, %address, "coordinator starting");
     let (startup_state, watcher) = watch::channel(StartupState::Opening);
     let supervisor = MemberSupervisor::default();
@@ -93,7 +100,7 @@ async fn serve(
         crate::metrics::listen(&config, &dialer, &supervisor, startup_state.subscribe()).await?;
     let stop = CancellationToken::new();
     let (mut server, health) =
-        grpc::serve(listener, &config, &dialer, ApiContext::new(watcher), stop.clone())?;
+        grpc::serve(listener, tokenless, &config, &dialer, ApiContext::new(watcher), stop.clone())?;
     let mut tasks = JoinSet::new();
     tasks.spawn(supervisor.watch("grpc-health", report_health(startup_state.subscribe(), health)));
     if let Some(credentials) = dialer.credentials() {
@@ -152,14 +159,11 @@ async fn listen(address: &str) -> Result<TcpListener, Fault> {
 }
 
 /// Returns the address to advertise to nodes and other coordinators.
-fn advertised(config: &CoordinatorConfig, listener: &TcpListener) -> Result<String, Fault> {
+fn advertised(config: &CoordinatorConfig, bound: SocketAddr) -> Result<String, Fault> {
     if let Some(address) = &config.advertise {
         return Ok(address.clone());
     }
-    let local = listener
-        .local_addr()
-        .map_err(|error| Fault::new(FaultKind::Internal, config.listen.clone(), error))?;
-    if local.ip().is_unspecified() {
+    if bound.ip().is_unspecified() {
         return Err(Fault::new(
             FaultKind::Configuration,
             config.listen.clone(),
@@ -167,7 +171,7 @@ fn advertised(config: &CoordinatorConfig, listener: &TcpListener) -> Result<Stri
         )
         .remedy("set a reachable address with --advertise HOST:PORT"));
     }
-    Ok(local.to_string())
+    Ok(bound.to_string())
 }
 
 async fn open_stores(config: &CoordinatorConfig) -> Result<RaftStores, Fault> {
@@ -186,6 +190,7 @@ async fn become_member(
     startup_state: &watch::Sender<StartupState>,
 ) -> Result<(RaftStores, CoordinatorIdentity, u32), Fault> {
     let mut stores = open_stores(config).await?;
+    check_tokens_have_certificate(config, &mut stores).await?;
     (hooks.on_started)();
     if let Some(identity) = stores.identity().cloned() {
         return Ok((stores, identity, version::OLDEST));

@@ -100,6 +100,7 @@ const CONTROL_PLANE: &[Prerequisite] = &[
     Prerequisite(Program("kube-controller-manager"), None),
     Prerequisite(Program("kubectl"), None),
 ];
+const OTHER_USER: &[Prerequisite] = &[Prerequisite(Root, None), program("setpriv", "util-linux")];
 const NAMESPACES: &[Prerequisite] =
     &[Prerequisite(Root, None), program("ip", "iproute2"), program("nft", "nftables")];
 
@@ -107,6 +108,7 @@ pub(crate) const NEEDS: &[Need] = &[
     Need::by_default("a browser", &[&[program("chromedriver", "chromium-driver")]]),
     Need::by_default("a JDK", &[SERVERS]),
     Need::by_default("a KDC", &[KERBEROS_BUILD, KDC]),
+    Need::by_default("another user", &[OTHER_USER]),
     Need::by_default("IPv6", &[&[Prerequisite(Ipv6, None)]]),
     Need::by_default("Prometheus", &[PROMETHEUS]),
     Need::by_default("psql", &[&[program("psql", "postgresql-client")]]),

@@ -21,4 +21,8 @@ pub(crate) struct ConsoleArgs {
     /// Serve plain HTTP on any address, such as behind a proxy that terminates TLS.
     #[arg(long)]
     pub(crate) allow_http: bool,
+    /// On a cluster without tokens, make every visitor an administrator, and not only root, this
+    /// user and the group `tidewire`.
+    #[arg(long, env = "TIDEWIRE_ALLOW_ANYONE")]
+    pub(crate) allow_anyone: bool,
 }

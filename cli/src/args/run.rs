@@ -17,7 +17,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DIR", env = "TIDEWIRE_RUN_DATA_DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// Address of the API; 127.0.0.1:7400 by default. Any but a loopback address needs the
-    /// credentials of --coordinator-config.
+    /// credentials of --coordinator-config, or --allow-anyone.
     #[arg(long, value_name = "HOST:PORT", env = "TIDEWIRE_RUN_LISTEN")]
     pub(crate) listen: Option<String>,
     /// Loopback address of the web console; by default 127.0.0.1:7490, or a free port if that is in
@@ -43,6 +43,10 @@ pub(crate) struct RunArgs {
     pub(crate) node_name: Option<NodeName>,
     #[command(flatten)]
     pub(crate) shards: ShardArgs,
+    /// Without credentials, make anyone who can reach the API or the console an administrator, and
+    /// not only root, this user and the group `tidewire`.
+    #[arg(long, env = "TIDEWIRE_ALLOW_ANYONE")]
+    pub(crate) allow_anyone: bool,
     /// Allow `tidewire drill` to kill or freeze this process.
     #[arg(long)]
     pub(crate) allow_drills: bool,

@@ -70,6 +70,10 @@ pub(crate) struct CoordinatorArgs {
     /// Hash of an admin token to import once, from `tidewire token generate`.
     #[arg(long, value_name = "HASH", env = "TIDEWIRE_ADMIN_TOKEN_HASH")]
     pub(crate) admin_token_hash: Option<String>,
+    /// Make anyone who can reach this coordinator an administrator, unless it requires TLS.
+    #[arg(long, env = "TIDEWIRE_ALLOW_ANYONE")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_anyone: bool,
     /// Allow `tidewire drill` to kill this process while it is the leader.
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -183,6 +187,10 @@ pub(crate) struct DevArgs {
     /// Require TLS and tokens. The directory keeps its CA and admin token, and stays secure.
     #[arg(long)]
     pub(crate) secure: bool,
+    /// Without --secure, make every user of this machine an administrator, and not only root, this
+    /// user and the group `tidewire`.
+    #[arg(long, env = "TIDEWIRE_ALLOW_ANYONE")]
+    pub(crate) allow_anyone: bool,
     /// Additional argument for every coordinator; can be repeated.
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     pub(crate) coordinator_arg: Vec<String>,

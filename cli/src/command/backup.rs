@@ -98,7 +98,7 @@ impl CertificateSettings {
         (self.tls.is_none() && !dir.join(CERT).exists()).then(|| {
             format!(
                 "the cluster has tokens, but no certificate was found for this coordinator, \
-                 so it would accept any caller in plaintext. Before you start the \
+                 so it will refuse to start. Before you start the \
                  coordinator, copy its enrolled credentials to {}, or give it --ca, --cert \
                  and --key",
                 dir.display()

@@ -13,10 +13,11 @@ use crate::{connect, profile};
 
 pub(super) fn run(args: ConsoleArgs, common: &CommonArgs) -> Result<(), CommandError> {
     disable_core_dumps();
-    let ConsoleArgs { listen, host: hosts, tls_cert, tls_key, allow_http } = args;
+    let ConsoleArgs { listen, host: hosts, tls_cert, tls_key, allow_http, allow_anyone } = args;
     let target = profile::resolve(&common.target, common.profile.as_deref())?;
     let tls = tls_cert.zip(tls_key).map(|(cert, key)| HttpsAcceptor::load(&cert, &key));
-    let settings = ConsoleSettings { listen, hosts, tls: tls.transpose()?, allow_http };
+    let settings =
+        ConsoleSettings { listen, hosts, tls: tls.transpose()?, allow_http, allow_anyone };
     block_on(Builder::new_multi_thread(), SERVER_EXIT_TIMEOUT, async {
         let mut signals = ShutdownSignals::listen()?;
         let console = bind(settings, &target).await?;
@@ -31,11 +32,16 @@ pub(super) fn run(args: ConsoleArgs, common: &CommonArgs) -> Result<(), CommandE
 /// Binds a console at `listen`, or else at the default address, or else at a free port.
 pub(super) async fn bind_local(
     listen: Option<String>,
+    allow_anyone: bool,
     target: &ClusterTarget,
     tls: impl Fn() -> Result<Option<HttpsAcceptor>, CommandError>,
 ) -> Result<Console, CommandError> {
     let at = async |listen| {
-        bind(ConsoleSettings { listen, tls: tls()?, ..ConsoleSettings::default() }, target).await
+        bind(
+            ConsoleSettings { listen, tls: tls()?, allow_anyone, ..ConsoleSettings::default() },
+            target,
+        )
+        .await
     };
     if listen.is_none()
         && let Ok(console) = at(DEFAULT_ADDRESS.to_owned()).await

@@ -78,7 +78,7 @@ async fn supervise(
         up = wait_until_up(plan, children) => up?,
         () = signals.recv() => return Ok(()),
     }
-    let console = bind_console(plan, args.console_port).await?;
+    let console = bind_console(plan, args).await?;
     announce(plan, children, &console.url(), args.json)?;
     let mut console = Box::pin(console.serve());
     let mut poll = tokio::time::interval(Duration::from_millis(200));
@@ -93,14 +93,14 @@ async fn supervise(
 
 /// Binds the console. The members have their ports by now, so the console's default port cannot
 /// take a member's port.
-async fn bind_console(plan: &DevPlan, port: Option<u16>) -> Result<Console, CommandError> {
+async fn bind_console(plan: &DevPlan, args: &DevArgs) -> Result<Console, CommandError> {
     let credentials = plan.credentials.as_ref();
     let ca = credentials.map(|credentials| credentials.ca.clone());
     let target =
         ClusterTarget { endpoints: plan.endpoints.clone(), ca, ..ClusterTarget::default() };
-    let listen = port.map(|port| format!("127.0.0.1:{port}"));
+    let listen = args.console_port.map(|port| format!("127.0.0.1:{port}"));
     let tls_dir = plan.dir.join("tls/console");
-    console::bind_local(listen, &target, || {
+    console::bind_local(listen, args.allow_anyone, &target, || {
         credentials.map(|credentials| credentials.for_console(&tls_dir)).transpose()
     })
     .await

@@ -102,8 +102,11 @@ fn start_instructions(member: &MemberView, members: &[MemberView]) -> String {
     let credentials = if members.iter().any(|member| member.tls_mode().is_some()) {
         " --join-token TOKEN\nget TOKEN from `tidewire cluster join-token --role coordinator`, or \
          use --ca, --cert and --key instead"
-    } else {
+    } else if listen == *address {
         ""
+    } else {
+        " --allow-anyone\nthat flag makes anyone who can reach it an administrator; see \
+         docs/guides/tls.md to secure the cluster"
     };
     format!(
         "start it with an empty data directory:\n  tidewire coordinator --name {id} --listen \
@@ -191,6 +194,7 @@ mod tests {
             let member = Member { address: address.to_owned(), ..Default::default() };
             let text = start_instructions(&member.into(), &[]);
             assert!(text.contains(&format!("--listen {listen} --advertise {address} ")), "{text}");
+            assert_eq!(text.contains("--allow-anyone"), listen != address, "{text}");
         }
     }
 }

@@ -103,7 +103,9 @@ async fn serve(
 ) -> Result<(), CommandError> {
     let RunMembers { coordinator, node, target, private_files } = members;
     let client = connect::to_target(&target, None)?;
-    let console = console::bind_local(args.console_listen.clone(), &target, || Ok(None)).await?;
+    let listen = args.console_listen.clone();
+    let console =
+        console::bind_local(listen, coordinator.allow_anyone, &target, || Ok(None)).await?;
     tracing::info!("keeping the state in {}", coordinator.data_dir.display());
 
     let data_files = coordinator.data_files();

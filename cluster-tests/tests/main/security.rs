@@ -11,3 +11,4 @@ mod secrets;
 mod tls_and_sasl;
 mod tls_migration;
 mod tokens;
+mod without_tokens;

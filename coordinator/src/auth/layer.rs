@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{Request, Response};
+use tidewire_access::TokenlessVerdict;
 use tidewire_proto::token::v1::token_lookup_service_server::TokenLookupService;
 use tidewire_tls::{ClusterTlsMode, ConnectionInfo};
 use tonic::Status;
@@ -49,12 +50,13 @@ impl AuthLayer {
     /// Returns the caller if its certificate or, failing that, its token meets the method's
     /// requirement.
     ///
-    /// A coordinator without TLS checks only the requirements that hold in every mode. For the
-    /// other requirements, a coordinator that has TLS but accepts plaintext checks a token that is
-    /// sent, and admits a call without one.
+    /// Unless the requirement holds in every mode, a connection that is admitted without a token
+    /// needs neither. A coordinator without TLS then also ignores a token that is sent.
     async fn authorize(&self, call: &Parts) -> Result<Caller, Status> {
         let connection = call.extensions.get::<ConnectionInfo>();
-        let connection = connection.ok_or_else(|| Status::internal("unknown connection"))?;
+        let (connection, tokenless) = connection
+            .zip(call.extensions.get::<TokenlessVerdict>())
+            .ok_or_else(|| Status::internal("unknown connection"))?;
         if let Some(certificate) = &connection.certificate
             && let Ok(local) = self.context.leader()
         {
@@ -66,7 +68,11 @@ impl AuthLayer {
         let required = Requirement::of(service.strip_prefix('/').unwrap_or_default(), method);
         let required = match (required, self.tls_mode) {
             (Some(required), _) if required.holds_in_every_mode() => required,
-            (Some(Requirement::Nothing), _) | (_, None) => return Ok(Caller::Anonymous),
+            (Some(Requirement::Nothing), _) => return Ok(Caller::Anonymous),
+            (_, None) => {
+                let Some(refusal) = tokenless.refusal() else { return Ok(Caller::Anonymous) };
+                return Err(error::not_allowed(&refusal.object, &refusal.message, &refusal.remedy));
+            }
             (Some(required), _) => required,
             (None, _) => return Err(Status::unimplemented("unknown method")),
         };
@@ -90,7 +96,7 @@ impl AuthLayer {
         }
 
         // While plaintext is accepted, members and clients may not have credentials yet.
-        if self.tls_mode != Some(ClusterTlsMode::Require) && !required.holds_in_every_mode() {
+        if tokenless.refusal().is_none() && !required.holds_in_every_mode() {
             return Ok(Caller::Anonymous);
         }
         Err(match (&connection.peer, required) {

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use futures::future::Either;
 use http::request::Parts;
 use http::{Request, Response};
+use tidewire_access::TokenlessVerdict;
 use tidewire_proto::admin::v1::ErrorDetail;
 use tidewire_proto::convert::status;
 use tidewire_proto::node::v1::node_service_server::SERVICE_NAME as NODE_SERVICE;
@@ -32,7 +33,8 @@ pub(super) struct AdmissionLayer {
 }
 
 impl AdmissionLayer {
-    /// The outermost layer. Checks for TLS, and adds [`ConnectionInfo`] to requests.
+    /// The outermost layer. Checks for TLS, and adds the [`ConnectionInfo`] and the
+    /// [`TokenlessVerdict`] to requests.
     pub(super) fn transport(mode: Option<ClusterTlsMode>) -> Self {
         Self { check: Self::check_transport, mode, warnings: Arc::default() }
     }
@@ -57,7 +59,7 @@ impl AdmissionLayer {
     fn check_transport(
         &self,
         call: &mut Parts,
-        RequestConnection { info, .. }: &RequestConnection,
+        RequestConnection { info, tokenless, .. }: &RequestConnection,
     ) -> Result<(), Status> {
         if self.mode == Some(ClusterTlsMode::Require) && !info.tls {
             return Err(refusal(
@@ -74,16 +76,17 @@ impl AdmissionLayer {
             tracing::warn!(%remote, "served a plaintext request, which tls.mode require will refuse");
         }
         call.extensions.insert(info.clone());
+        call.extensions.insert(tokenless.clone());
         Ok(())
     }
 
     fn check_limit(
         &self,
         call: &mut Parts,
-        RequestConnection { info, slot }: &RequestConnection,
+        RequestConnection { info, slot, .. }: &RequestConnection,
     ) -> Result<(), Status> {
         call.extensions.remove::<RequestConnection>();
-        match slot.admit(self.pool(call, info)) {
+        match slot.admit(Self::pool(call, info)) {
             Ok(()) => Ok(()),
             // Serve a plaintext `MemberService` call even at the limit, because it may be a
             // member's probe, which looks like a client's call. The connection stays pending.
@@ -100,7 +103,9 @@ impl AdmissionLayer {
 
     /// Returns the class whose limit a connection counts against, judging by its certificate and
     /// this call.
-    fn pool(&self, call: &Parts, info: &ConnectionInfo) -> ConnectionClass {
+    fn pool(call: &Parts, info: &ConnectionInfo) -> ConnectionClass {
+        let tokenless = call.extensions.get::<TokenlessVerdict>();
+        let needs_token = tokenless.is_none_or(|verdict| verdict.refusal().is_some());
         match (&info.peer, call.extensions.get::<Caller>()) {
             (Some(peer), Some(Caller::Anonymous | Caller::Bearer(_)))
                 if peer.role == CertificateRole::Coordinator
@@ -112,9 +117,7 @@ impl AdmissionLayer {
             (None, _) if !info.tls && matches!(service(call), RAFT_SERVICE | NODE_SERVICE) => {
                 ConnectionClass::PlaintextMembers
             }
-            (None, Some(Caller::Anonymous)) if self.mode == Some(ClusterTlsMode::Require) => {
-                ConnectionClass::HealthChecks
-            }
+            (None, Some(Caller::Anonymous)) if needs_token => ConnectionClass::HealthChecks,
             (None, _) => ConnectionClass::Clients,
         }
     }
@@ -185,8 +188,7 @@ mod tests {
         let info = ConnectionInfo { remote, tls: true, peer, certificate: None };
         let pool = |caller: Caller, header: &str| {
             let request = Request::builder().header(header, "1").extension(caller).body(());
-            AdmissionLayer::limits(Some(ClusterTlsMode::Prefer))
-                .pool(&request.unwrap().into_parts().0, &info)
+            AdmissionLayer::pool(&request.unwrap().into_parts().0, &info)
         };
         assert_eq!(pool(Caller::Anonymous, RELAYED_METADATA), ConnectionClass::Relayed);
         let coordinators = ConnectionClass::Members(CertificateRole::Coordinator);

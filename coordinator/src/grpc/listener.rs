@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::{Stream, stream};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tidewire_access::{TokenlessPolicy, TokenlessVerdict};
 use tidewire_tls::{ConnectionInfo, MemberCredentials, ServerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -46,6 +47,7 @@ impl LogThrottle {
 struct Listener {
     socket: TcpListener,
     credentials: Option<MemberCredentials>,
+    tokenless: TokenlessPolicy,
     slots: Arc<ConnectionSlots>,
     handshakes: JoinSet<Option<AcceptedConnection>>,
     warnings: Arc<LogThrottle>,
@@ -55,12 +57,14 @@ struct Listener {
 pub(super) fn incoming(
     socket: TcpListener,
     credentials: Option<MemberCredentials>,
+    tokenless: TokenlessPolicy,
     clients_max: usize,
 ) -> impl Stream<Item = io::Result<AcceptedConnection>> {
     raise_open_file_limit(clients_max.saturating_add(PENDING_MAX + RESERVED_FILES));
     let slots = ConnectionSlots::new(clients_max);
     let handshakes = JoinSet::new();
-    let listener = Listener { socket, credentials, slots, handshakes, warnings: Arc::default() };
+    let listener =
+        Listener { socket, credentials, tokenless, slots, handshakes, warnings: Arc::default() };
     stream::unfold(
         listener,
         |mut listener| async move { Some((Ok(listener.next().await), listener)) },
@@ -119,7 +123,9 @@ impl Listener {
 
         let credentials = self.credentials.clone();
         let warnings = Arc::clone(&self.warnings);
+        let policy = self.tokenless;
         self.handshakes.spawn(async move {
+            let tokenless = slot.closed.run_until_cancelled(policy.judge(&tcp)).await?;
             let handshake = tidewire_tls::accept(tcp, credentials.as_ref());
             match slot.closed.run_until_cancelled(handshake).await? {
                 Ok((stream, info)) => {
@@ -130,7 +136,7 @@ impl Listener {
                     Some(AcceptedConnection {
                         stream,
                         closed,
-                        origin: RequestConnection { info, slot },
+                        origin: RequestConnection { info, tokenless, slot },
                     })
                 }
                 Err(error) => {
@@ -170,6 +176,7 @@ fn close_when_revoked(
 #[derive(Clone, Debug)]
 pub(super) struct RequestConnection {
     pub(super) info: ConnectionInfo,
+    pub(super) tokenless: TokenlessVerdict,
     pub(super) slot: Arc<ConnectionSlot>,
 }
 
@@ -241,7 +248,8 @@ mod tests {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _silent = TcpStream::connect(socket.local_addr().unwrap()).await.unwrap();
         let start = tokio::time::Instant::now();
-        let mut connection = Box::pin(incoming(socket, None, 1)).next().await.unwrap().unwrap();
+        let mut connections = Box::pin(incoming(socket, None, TokenlessPolicy::Anyone, 1));
+        let mut connection = connections.next().await.unwrap().unwrap();
         tokio::time::pause();
         let read = tokio::time::timeout(2 * ADMISSION_TIMEOUT, connection.read_u8()).await;
         assert_eq!(read.unwrap().unwrap_err().kind(), io::ErrorKind::ConnectionAborted);

@@ -22,8 +22,7 @@ const MEMBER_CONNECTIONS_MAX: usize = 4_096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum ConnectionClass {
     Clients,
-    /// Connections without credentials on a coordinator that requires credentials. They can only
-    /// check health.
+    /// Connections that need credentials and have sent none. They can only check health.
     HealthChecks,
     /// Connections with a member's certificate.
     Members(CertificateRole),

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::storage::RaftLogStorage;
-use openraft::{SnapshotPolicy, StorageHelper};
-use tidewire_coordinator_core::ClusterState;
+use openraft::{EntryPayload, RaftLogReader, SnapshotPolicy, StorageHelper};
+use tidewire_coordinator_core::{ClusterState, CommandKind};
 use tidewire_shared::{Fault, FaultKind, whole_millis};
 use tidewire_tls::Dialer;
 
@@ -21,7 +21,7 @@ use super::membership::check_not_running;
 use super::network::{PeerContacts, PeerNetwork};
 use super::snapshot::{SnapshotStore, StoredSnapshot};
 use super::state_machine::StateMachine;
-use super::types::{MemberId, Raft, RaftMember, StorageError, Vote};
+use super::types::{MemberId, Proposal, Raft, RaftMember, StorageError, Vote};
 use crate::config::TimingConfig;
 
 /// The member ID of the coordinator that creates a cluster. Every other member's ID is the log
@@ -81,6 +81,20 @@ impl RaftStores {
     /// Returns the stored identity, if this coordinator has joined a cluster.
     pub(crate) fn identity(&self) -> Option<&CoordinatorIdentity> {
         self.identity.as_ref()
+    }
+
+    /// Returns whether the snapshot or the log shows that the cluster has had a token.
+    ///
+    /// Entries past the stored commit index count, because they may have been committed.
+    pub(crate) async fn has_had_tokens(&mut self) -> Result<bool, Fault> {
+        if self.newest.as_ref().is_some_and(|(_, state)| state.tokens().have_existed()) {
+            return Ok(true);
+        }
+        let entries = self.log.try_get_log_entries(..).await.map_err(stopped)?;
+        Ok(entries.iter().any(|entry| {
+            matches!(&entry.payload, EntryPayload::Normal(Proposal::Command(command))
+                if matches!(command.kind, CommandKind::Token { .. }))
+        }))
     }
 
     /// Permanently records this coordinator's identity in both files.

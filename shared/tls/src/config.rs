@@ -50,8 +50,8 @@ impl FromStr for ClusterTlsMode {
 pub fn insecure_warning(mode: Option<ClusterTlsMode>) -> Option<&'static str> {
     match mode {
         None => Some(
-            "TLS is off: secrets travel in plaintext, and anyone who can reach a coordinator is an \
-             administrator; see docs/guides/tls.md to secure the cluster",
+            "TLS is off: secrets travel in plaintext, and callers need no token; see \
+             docs/guides/tls.md to secure the cluster",
         ),
         Some(ClusterTlsMode::Allow) => Some(
             "tls.mode is allow: members still connect in plaintext; once every member has a \

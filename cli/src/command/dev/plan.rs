@@ -72,18 +72,21 @@ impl DevPlan {
             addresses.iter().map(|address| format!("{scheme}://{address}")).collect();
         let named = || (1_u16..).zip(&addresses).map(|(number, at)| (format!("c{number}"), at));
         let peers: Vec<_> = named().map(|(name, address)| format!("{name}={address}")).collect();
+        let peers = peers.join(",");
 
         let coordinators = named().zip(coordinator_http).map(|((name, address), http)| {
             let [data, key] = [&name, SECRET_KEY].map(|file| dir.join(file).display().to_string());
             let flags = [
                 ["--listen", address],
                 ["--data-dir", &data],
-                ["--peers", &peers.join(",")],
+                ["--peers", &peers],
                 // The peer list is complete, so there is no unknown member to wait for.
                 ["--bootstrap-wait", "0s"],
                 ["--secret-key-file", &key],
             ];
-            member(CertificateRole::Coordinator, name, http, flags.as_flattened())
+            let mut flags = flags.concat();
+            flags.extend(args.allow_anyone.then_some("--allow-anyone"));
+            member(CertificateRole::Coordinator, name, http, &flags)
         });
         let coordinators = coordinators.collect::<Result<_, CommandError>>()?;
 

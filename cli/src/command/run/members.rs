@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 use tidewire_client::CommandError;
 use tidewire_coordinator::{CoordinatorConfig, create_key_file};
 use tidewire_node::NodeConfig;
-use tidewire_shared::{NodeName, Period, Remedy};
-use tidewire_tls::ClusterTlsMode;
+use tidewire_shared::{HostPort, NodeName, Period, Remedy};
 
 use super::POLL_INTERVAL;
 use crate::args::CommonArgs;
@@ -129,10 +128,11 @@ fn with_shared_flags(args: &RunArgs, mut flags: Value) -> Value {
 /// necessary.
 fn coordinator_config(args: &RunArgs) -> Result<CoordinatorConfig, CommandError> {
     let data_dir = args.data_dir.as_ref().map(|dir| dir.to_string_lossy());
-    let flags = with_shared_flags(
+    let mut flags = with_shared_flags(
         args,
         json!({"listen": args.listen, "dataDir": data_dir, "httpListen": args.http_listen}),
     );
+    flags["allowAnyone"] = json!(args.allow_anyone.then_some(true));
     let defaults = [
         ("name", json!(COORDINATOR_NAME)),
         ("listen", json!(DEFAULT_ENDPOINT)),
@@ -144,10 +144,9 @@ fn coordinator_config(args: &RunArgs) -> Result<CoordinatorConfig, CommandError>
     config.bootstrap |= config.join.is_empty() && config.peers.is_empty();
     config.validate()?;
     enroll::coordinator(&mut config, None)?;
-    if config.tls.as_ref().is_none_or(|tls| tls.mode != ClusterTlsMode::Require) {
-        check_loopback(&config.listen)?;
-        // Do not wait for an existing cluster, because no other machine can reach a loopback
-        // address.
+    check_port(&config.listen)?;
+    if !config.requires_tokens() && !config.allow_anyone {
+        // Do not wait for an existing cluster, because such a coordinator listens only on loopback.
         config.bootstrap_wait.get_or_insert(Period(0));
     }
     if config.secret_key_file.is_none() {
@@ -162,24 +161,13 @@ fn default_data_dir() -> Option<String> {
     Some(state + "/tidewire")
 }
 
-fn check_loopback(listen: &str) -> Result<(), CommandError> {
-    let invalid = |reason: String| CommandError::invalid(format!("--listen {listen}"), reason);
-    let remedy = "use an address such as 127.0.0.1:7400";
-    let addresses =
-        listen.to_socket_addrs().map_err(|error| invalid(error.to_string()).remedy(remedy))?;
-    for address in addresses {
-        if address.port() == 0 {
-            return Err(invalid("has no fixed port".to_owned()).remedy(remedy));
-        }
-        if !address.ip().is_loopback() {
-            let reason = "is not a loopback address, so anyone who can reach it could run tasks";
-            return Err(invalid(reason.to_owned()).remedy(
-                "create credentials with `tidewire cluster init`, and pass them with \
-                 --coordinator-config, --node-config and --token-file",
-            ));
-        }
+/// Fails for port 0, because the node and the client need the address before it is bound.
+fn check_port(listen: &str) -> Result<(), CommandError> {
+    if HostPort::parse(listen).is_some_and(|address| address.port != 0) {
+        return Ok(());
     }
-    Ok(())
+    Err(CommandError::invalid(format!("--listen {listen}"), "has no fixed port")
+        .remedy("use an address such as 127.0.0.1:7400"))
 }
 
 /// Fails if the console would listen on an address other than loopback. The console itself reports

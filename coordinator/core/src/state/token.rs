@@ -169,6 +169,12 @@ impl Tokens {
         self.by_hash.values()
     }
 
+    /// Returns whether the cluster has had a token, even if none is left.
+    #[must_use]
+    pub fn have_existed(&self) -> bool {
+        !self.by_hash.is_empty() || self.imported.iter().next().is_some()
+    }
+
     /// Returns the admin tokens that are valid at `now`.
     pub fn admins(&self, now: WallTime) -> impl Iterator<Item = &StoredToken> {
         self.iter().filter(move |token| token.role == TokenRole::Admin && !token.is_expired(now))

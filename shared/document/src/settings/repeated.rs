@@ -8,8 +8,9 @@ use crate::DocumentProblem;
 use crate::node::{DocumentNode, NodeData};
 
 /// The keys of servers and profiles that decide who is trusted, and what they may do.
-const SECURITY_KEYS: [&str; 16] = [
+const SECURITY_KEYS: [&str; 17] = [
     "adminTokenHash",
+    "allowAnyone",
     "allowCloudIdentity",
     "allowDrills",
     "allowEnv",
