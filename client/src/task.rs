@@ -7,7 +7,7 @@ use tidewire_proto::convert::{ConvertError, each};
 use tidewire_proto::position::v1::Backlog;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::{
-    ByteSize, Counters, Phase, SourceFailover, TableReport, TopicProblem, TopicVerdict,
+    ByteSize, Counters, Phase, ProblemKind, SourceFailover, TableReport, TopicProblem, TopicVerdict,
 };
 
 use crate::status::{ParsedTask, ReportedTaskKind};
@@ -106,6 +106,13 @@ pub fn caught_up(task: &pb::Task) -> bool {
             .shards
             .iter()
             .all(|shard| shard.report.as_ref().is_some_and(|report| report.caught_up))
+}
+
+/// Whether a problem keeps a selected table or topic from being delivered, while the task streams.
+/// The records behind another producer's open transaction are delivered, although they are hidden.
+#[must_use]
+pub fn holds_back_data(problem: &wire::Problem) -> bool {
+    problem.kind == ProblemKind::PartlyBlocked.as_str() && problem.cause != "target_transaction"
 }
 
 /// Returns the tables in a task's shard reports, sorted by name.

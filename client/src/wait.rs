@@ -7,16 +7,18 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::convert::{ConvertError, optional};
+use tidewire_proto::convert::{ConvertError, optional, parsed};
 use tidewire_proto::position::v1::SourceEnd;
+use tidewire_proto::task::v1::TableState;
 use tidewire_shared::status::precheck::{CheckItem, PrecheckReport};
+use tidewire_shared::status::topic_hold::late_records_remedy;
 use tidewire_shared::{Desired, Phase, Remedy, TopicHold};
 use tonic::Status;
 
 use self::catch_up::CatchUpWait;
 use crate::CommandError;
 use crate::status::ParsedTask;
-use crate::task::{reports, startup_step};
+use crate::task::{holds_back_data, reports, startup_step};
 
 /// The time between two readings of the task's status.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,8 +28,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub enum WaitCondition {
     /// A specific phase.
     Phase(Phase),
-    /// Everything committed at the source before the wait began is durable at the target, and no
-    /// snapshot is pending.
+    /// Everything committed at the source before the wait began is durable at the target, no
+    /// snapshot is pending, and no selected table or topic is held back.
     CaughtUp,
     /// No snapshot of a published table is pending.
     SnapshotsDone,
@@ -97,7 +99,11 @@ impl TaskWait {
     pub fn update(&mut self, task: &pb::Task) -> pb::WaitTaskResponse {
         let done = match self.condition {
             WaitCondition::Phase(phase) => task.is(phase),
-            WaitCondition::CaughtUp => self.catch_up.is_reached(task) && snapshots_done(task, true),
+            WaitCondition::CaughtUp => {
+                self.catch_up.is_reached(task)
+                    && snapshots_done(task, true)
+                    && held_back(task).is_none()
+            }
             WaitCondition::SnapshotsDone => snapshots_done(task, false),
             WaitCondition::RequestsApplied => {
                 reports(task).any(|report| report.snapshot_request >= task.snapshot_request)
@@ -140,12 +146,15 @@ impl TaskWait {
             Ok(Phase::Paused) if awaits_data && task.desired() == Some(Desired::Paused) => {
                 inactive("resume", "resumed")
             }
+            _ if self.catch_up.has_only_cut_over_topics(task) => (
+                "copies nothing, because all its topics are cut over".to_owned(),
+                run("inspect the task", "get"),
+            ),
             _ => {
                 let Some(topic) = self.catch_up.held_back_topic(task) else { return Ok(()) };
-                let resume = format!("tidewire task resume {name} --topic {topic}");
                 (
                     format!("cannot catch up: topic {topic} is cut over, but has new records"),
-                    run("inspect the task", "get").or(Remedy::run("copy the new records", resume)),
+                    late_records_remedy(topic).of_task(&parsed("name", name)?),
                 )
             }
         };
@@ -170,14 +179,6 @@ impl TaskWait {
     /// Names the first thing that keeps the task from meeting the condition, or returns an empty
     /// string if none is known.
     fn describe_obstacle(&self, task: &pb::Task) -> String {
-        let blocked =
-            reports(task).flat_map(|report| &report.topic_problems).find(|problem| problem.blocked);
-        let paused = task
-            .held_topics
-            .keys()
-            .filter(|topic| task.hold(topic) != Some(TopicHold::CutOver))
-            .min();
-
         if let Some(fault) = &task.error {
             format!("{}: {} {}", fault.kind, fault.object, fault.message)
         } else if let Some(step) = task.shards.iter().find_map(startup_step) {
@@ -186,15 +187,32 @@ impl TaskWait {
             && let Some(snapshots) = pending_snapshots(task)
         {
             snapshots
-        } else if let Some(problem) = blocked {
-            format!("topic {} is blocked", problem.topic)
-        } else if let Some(topic) = paused {
-            format!("topic {topic} is paused")
+        } else if let Some(object) = held_back(task) {
+            object
         } else if self.is_catching_up(task) {
             self.catch_up.pending()
         } else {
             String::new()
         }
+    }
+}
+
+/// Names a selected table or topic that the task does not deliver, if there is one.
+fn held_back(task: &pb::Task) -> Option<String> {
+    let mut topic_problems = reports(task).flat_map(|report| &report.topic_problems);
+    let paused =
+        task.held_topics.keys().filter(|topic| task.hold(topic) != Some(TopicHold::CutOver));
+    let mut tables = reports(task).flat_map(|report| &report.tables);
+
+    if let Some(problem) = topic_problems.find(|problem| problem.blocked) {
+        Some(format!("topic {} is blocked", problem.topic))
+    } else if let Some(topic) = paused.min() {
+        Some(format!("topic {topic} is paused"))
+    } else if let Some(problem) = task.problems.iter().find(|problem| holds_back_data(problem)) {
+        Some(format!("{}: {}", problem.object, problem.message))
+    } else {
+        let table = tables.find(|table| table.state() == TableState::Waiting)?;
+        Some(format!("table {} is waiting", table.name))
     }
 }
 
@@ -244,7 +262,7 @@ fn pending_snapshots(task: &pb::Task) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_proto::task::v1::ShardReport;
+    use tidewire_proto::task::v1::{Problem, ShardReport, TableReport, TopicProblem};
     use tidewire_shared::status::precheck::CheckResult;
 
     use super::*;
@@ -271,6 +289,58 @@ mod tests {
 
         let changed = pb::Task { revision: 2, ..task_at(9) };
         assert!(!wait.update(&changed).done && wait.needs_end(&changed));
+    }
+
+    /// Changes a task that has reached the end of its source, and returns what is then pending.
+    fn pending_after(change: impl FnOnce(&mut pb::Task)) -> Option<String> {
+        let mut task = task_at(9);
+        change(&mut task);
+        let mut wait = TaskWait::new(WaitCondition::CaughtUp);
+        wait.update(&task);
+        wait.set_end(&task, Ok(SourceEnd { lsn: 9, ..Default::default() }));
+        let update = wait.update(&task);
+        assert!(wait.check(&task).is_ok(), "the wait continues");
+        (!update.done).then_some(update.pending)
+    }
+
+    fn report_of(task: &mut pb::Task) -> &mut ShardReport {
+        task.shards[0].report.as_mut().unwrap()
+    }
+
+    #[test]
+    fn caught_up_waits_for_a_table_that_is_held_back_and_names_it() {
+        let with_state = |state: TableState| {
+            let name = "public.vault".to_owned();
+            let table = TableReport { name, state: state.into(), ..Default::default() };
+            pending_after(|task| report_of(task).tables.push(table))
+        };
+        assert_eq!(with_state(TableState::Waiting).unwrap(), "table public.vault is waiting");
+        assert_eq!(with_state(TableState::LeftOut), None);
+
+        let with_problem = |kind: &str, cause: &str| {
+            let problem = Problem {
+                kind: kind.into(),
+                cause: cause.into(),
+                object: "table public.t".into(),
+                message: "fails".into(),
+                ..Default::default()
+            };
+            pending_after(|task| task.problems.push(problem))
+        };
+        assert_eq!(with_problem("partly_blocked", "SourceState").unwrap(), "table public.t: fails");
+        assert_eq!(with_problem("partly_blocked", "target_transaction"), None);
+        assert_eq!(with_problem("topic_differs", "differs"), None);
+    }
+
+    #[test]
+    fn caught_up_waits_for_a_topic_that_is_held_back_and_names_it() {
+        let blocked = TopicProblem { topic: "t".into(), blocked: true, ..Default::default() };
+        let pending = pending_after(|task| report_of(task).topic_problems.push(blocked));
+        assert_eq!(pending.unwrap(), "topic t is blocked");
+
+        let pending =
+            pending_after(|task| task.held_topics = [("t".into(), "paused".into())].into());
+        assert_eq!(pending.unwrap(), "topic t is paused");
     }
 
     #[test]

@@ -155,6 +155,9 @@ impl Feature {
     pub const REQUEST_DIGESTS: Self = Self { version: 8, name: "refusing a reused request ID" };
     /// The value `server` of `source.filterOn`.
     pub const FILTER_ON: Self = Self { version: 8, name: "`source.filterOn`" };
+    /// Removing the verdict on a cut-over topic with the command that resumes the topic.
+    pub const REOPENED_VERDICTS: Self =
+        Self { version: 8, name: "ending the verdict on a resumed topic" };
 }
 
 impl fmt::Display for Feature {

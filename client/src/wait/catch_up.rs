@@ -112,6 +112,13 @@ impl CatchUpWait {
         task.is(Phase::Synchronizing).then_some(partition.topic.as_str())
     }
 
+    /// Whether the task has cut-over topics, and its source has nothing else to copy.
+    pub(super) fn has_only_cut_over_topics(&self, task: &pb::Task) -> bool {
+        let mut holds = task.held_topics.keys().map(|topic| task.hold(topic));
+        self.end().is_some_and(|end| end.partitions.is_empty())
+            && holds.any(|hold| hold == Some(TopicHold::CutOver))
+    }
+
     /// Describes why the target is not reached.
     pub(super) fn pending(&self) -> String {
         match &self.target {
@@ -137,12 +144,9 @@ fn lags(task: &pb::Task, end: &SourceEnd) -> Vec<i64> {
     ends.map(|end| end.offset - durable.get(&(&end.topic, end.partition)).unwrap_or(&0)).collect()
 }
 
-/// Whether no topic is blocked, and everything up to `end` is durable at the target.
+/// Whether everything up to `end` is durable at the target.
 fn has_reached(task: &pb::Task, end: &SourceEnd) -> bool {
-    let is_blocked =
-        reports(task).flat_map(|report| &report.topic_problems).any(|problem| problem.blocked);
-    !is_blocked
-        && reports(task).any(|report| covers_wal(report, end))
+    reports(task).any(|report| covers_wal(report, end))
         && lags(task, end).iter().all(|lag| *lag <= 0)
 }
 

@@ -15,6 +15,7 @@ mod failover;
 mod first_start;
 mod groups;
 mod kafka_versions;
+mod late_records;
 mod lifecycle;
 mod managed_kafka;
 mod metadata_sync;

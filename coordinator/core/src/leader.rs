@@ -7,6 +7,7 @@ pub mod action;
 pub mod alert;
 pub mod comparisons;
 pub mod copy_topics;
+pub mod cutover_remedies;
 pub mod delay;
 pub mod drill;
 pub mod files;

@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use tidewire_client::task::holds_back_data;
+use tidewire_coordinator_core::leader::cutover_remedies::CutoverRemedies;
 use tidewire_coordinator_core::{
     ClusterState, CommandOutcome, CopyVerdicts, DelayBasis, Leftovers, ObservedCluster,
     RegisteredNode, Shard, TableSummary, TableWork, Task, allowed_actions, immutable_keys,
@@ -14,7 +16,7 @@ use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
 use tidewire_shared::version::Feature;
 use tidewire_shared::{
-    AlertRule, MonotonicTime, Phase, ShardId, TableReport, TaskId, TopicHold, TopicVerdict,
+    AlertRule, MonotonicTime, Phase, ShardId, TableReport, TableState, TaskId, TopicHold,
     whole_millis,
 };
 
@@ -87,10 +89,9 @@ pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Leade
     let holds = state.topic_holds(stored.name()).iter();
     view.held_topics =
         holds.map(|(topic, hold)| (topic.clone(), hold.as_str().to_owned())).collect();
+    let remedies = CutoverRemedies::of(state, stored);
     for (topic, verdict) in state.verdicts(stored.id()).into_iter().flat_map(CopyVerdicts::iter) {
-        let remedy = verdict.remedy.of_task(stored.name());
-        view.topic_verdicts
-            .insert(topic.clone(), TopicVerdict { remedy, ..verdict.clone() }.into());
+        view.topic_verdicts.insert(topic.clone(), remedies.complete_verdict(verdict).into());
     }
     for ((id, shard), view) in stored.shards().zip(&mut view.shards) {
         let observed = term.observed.owner_report(&id, shard);
@@ -126,12 +127,18 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
     let mut shards: Vec<_> =
         task.shards().map(|(id, stored)| shard(task, &id, stored, term, now.monotonic)).collect();
     let snapshot_request = state.last_snapshot_request(task.name());
-    // A shard is not caught up until its report reflects the latest snapshot or repair request.
+    let problems: Vec<_> =
+        term.problems(state, task, now.monotonic).into_iter().map(Into::into).collect();
+    let tables = term.observed.tables(task, now.monotonic);
+    let is_held_back = problems.iter().any(holds_back_data)
+        || tables.iter().any(|table| table.state == TableState::Waiting);
+    // A shard reports on the tables and topics that it reads. It is not caught up while others are
+    // held back, or until its report reflects the latest snapshot or repair request.
     for report in shards.iter_mut().flat_map(|shard| &mut shard.report) {
-        report.caught_up &= report.snapshot_request >= snapshot_request;
+        report.caught_up &= !is_held_back && report.snapshot_request >= snapshot_request;
     }
 
-    let problems = term.problems(state, task, now.monotonic);
+    let error = term.error(state, task, now.monotonic);
     let phase = phase_of(task, &term.observed);
     let totals = term.activity.task_totals(task.id());
     let delay = term.observed.delay(task, now).filter(|delay| delay.basis != DelayBasis::Unknown);
@@ -147,9 +154,9 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
         revision: task.revision(),
         created_at_ms: task.created_at_ms(),
         updated_at_ms: task.updated_at_ms(),
-        error: term.error(state, task, now.monotonic).map(Into::into),
+        error: error.map(|fault| CutoverRemedies::of(state, task).complete_fault(fault).into()),
         problem_count: u32::try_from(problems.len()).ok(),
-        problems: problems.into_iter().map(Into::into).collect(),
+        problems,
         precheck: task.precheck().cloned().map(Into::into),
         // Inline secrets are always redacted.
         spec: Some(task.spec().as_ref().clone().redacted().into()),
@@ -165,7 +172,7 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
         totals: Some(totals.counters.into()),
         failovers: Some(totals.failovers),
         actions: actions(state, task, term, phase),
-        table_warnings: TableSummary::of(task, term.observed.tables(task, now.monotonic))
+        table_warnings: TableSummary::of(task, tables)
             .as_ref()
             .or_else(|| state.table_summary(task.id()))
             .map(|summary| summary.warnings),

@@ -13,7 +13,7 @@ use tidewire_coordinator_core::{
 use tidewire_proto::verify::v1::{ComparedTopic, VerifyTaskRequest};
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::version::Feature;
-use tidewire_shared::{Epoch, Remedy, TaskId, TopicVerdict, VerdictKind, WallTime};
+use tidewire_shared::{Epoch, Remedy, TaskId, TopicHold, TopicVerdict, VerdictKind, WallTime};
 use tidewire_supervisor::fault_point;
 use tokio::time::{Instant, sleep};
 
@@ -48,6 +48,7 @@ impl LeaderHandle {
             let started = Instant::now();
             let mut has_compared = false;
             for task in state.tasks().filter(|task| task.spec().as_copy().is_some()) {
+                self.record_reported_lags(task.id()).await;
                 let schedule = schedules.entry(task.id().clone()).or_default();
                 let Some(due) = self.due_topics(task.id(), schedule).await else { continue };
                 // `due` has either only suspected topics or none. Suspected topics do not wait for
@@ -61,6 +62,56 @@ impl LeaderHandle {
                 resumes_at = Instant::now() + started.elapsed() * PAUSE_FACTOR;
             }
         }
+    }
+
+    /// Stores the lags that the shards of a copy report for its cut-over topics, so that their
+    /// verdicts stay true when the task stops.
+    async fn record_reported_lags(&self, id: &TaskId) {
+        let began_at = clock::wall_now();
+        let lags = self.reported_lags(id).unwrap_or_default();
+        self.record_lags(id, began_at, lags).await;
+    }
+
+    /// Returns the lag of each cut-over topic that has one, or `None` if nothing is reported.
+    fn reported_lags(&self, id: &TaskId) -> Option<BTreeMap<String, u64>> {
+        let state = self.handle.state();
+        let task = state.task(id).filter(|task| task.may_run())?;
+        let holds = state.topic_holds(task.name());
+        let term = self.lock();
+        let term = term.as_ref()?;
+        // The report of a shard that has yet to restart may be from before the cutover.
+        if holds.is_empty() || !term.observed.follows_topic_holds(task) {
+            return None;
+        }
+
+        let mut lags = BTreeMap::new();
+        let reports = term.live_reports(task, clock::monotonic_now()).flatten();
+        for partition in reports.flat_map(|report| &report.partitions) {
+            if holds.get(&partition.topic) == Some(&TopicHold::CutOver)
+                && let Ok(lag @ 1..) = u64::try_from(partition.source - partition.durable)
+            {
+                *lags.entry(partition.topic.clone()).or_default() += lag;
+            }
+        }
+        Some(lags)
+    }
+
+    /// Stores the verdicts on topics that a cutover has stopped with these numbers of uncopied
+    /// offsets. `began_at` precedes the reading of the offsets.
+    pub(crate) async fn record_lags(
+        &self,
+        task: &TaskId,
+        began_at: WallTime,
+        lags: BTreeMap<String, u64>,
+    ) {
+        let state = self.handle.state();
+        let uncompared = CopyVerdicts::default();
+        let verdicts = state.verdicts(task).unwrap_or(&uncompared);
+        let results = lags.into_iter().filter_map(|(topic, lag)| {
+            let result = verdicts.result_of_lag(&topic, lag, clock::wall_now())?;
+            Some((topic, result))
+        });
+        self.record_results(task, began_at, results.collect()).await;
     }
 
     /// Returns the topics of a task that are due, if there are any. Removes the verdicts on topics
@@ -104,7 +155,9 @@ impl LeaderHandle {
 
         let blocks = term.observed.topic_problems(task, now).filter(|problem| problem.blocked);
         let mut idle: BTreeSet<_> = blocks.map(|problem| problem.topic.clone()).collect();
-        idle.extend(state.topic_holds(task.name()).keys().cloned());
+        let rules = &task.spec().as_copy()?.topics;
+        let held = state.topic_holds(task.name()).keys();
+        idle.extend(held.filter(|topic| rules.iter().any(|rule| rule.may_select(topic))).cloned());
         let mut all = idle.clone();
         for (id, shard) in task.shards() {
             let report = term.report(&shard.assignment()?.node, &id)?;
@@ -166,7 +219,7 @@ impl LeaderHandle {
             }
             to_store.push(result);
         }
-        self.record_verdicts(id, began_at, to_store).await;
+        self.record_verdicts(id, began_at, &[], to_store).await;
     }
 
     /// Has a node compare `topics`, and adds each result to `compared`.
@@ -190,13 +243,23 @@ impl LeaderHandle {
         }
     }
 
-    /// Stores the verdicts of a comparison of a copy that began at `began_at`.
+    /// Stores the verdicts of a comparison of a copy that began at `began_at`, when a cutover had
+    /// `stopped` these topics. Drops the verdicts on topics that were stopped later, because the
+    /// comparison has assumed that their backlog will be copied.
     pub(super) async fn record_verdicts(
         &self,
         task: &TaskId,
         began_at: WallTime,
-        topics: Vec<ComparedTopic>,
+        stopped: &[String],
+        mut topics: Vec<ComparedTopic>,
     ) {
+        let state = self.handle.state();
+        let Some(stored) = state.task(task) else { return };
+        let holds = state.topic_holds(stored.name());
+        topics.retain(|ComparedTopic { topic, .. }| {
+            matches!(holds.get(topic), None | Some(TopicHold::Paused)) || stopped.contains(topic)
+        });
+
         let now = clock::wall_now();
         let results = topics.into_iter().filter_map(|compared| {
             let verdict =
@@ -204,7 +267,17 @@ impl LeaderHandle {
             let ComparedTopic { topic, differences, has_losses, .. } = compared;
             Some((topic, TopicResult { verdict, differences, has_losses }))
         });
-        for results in results.collect::<Vec<_>>().chunks(MAX_RESULTS) {
+        self.record_results(task, began_at, results.collect()).await;
+    }
+
+    /// Stores results, by source topic, whose evidence was read after `began_at`.
+    pub(crate) async fn record_results(
+        &self,
+        task: &TaskId,
+        began_at: WallTime,
+        results: Vec<(String, TopicResult)>,
+    ) {
+        for results in results.chunks(MAX_RESULTS) {
             let results = results.iter().cloned().collect();
             self.edit_verdicts(CommandKind::RecordVerdicts {
                 task: task.clone(),

@@ -29,6 +29,8 @@ pub(crate) struct RemoteVerification {
     task: TaskId,
     revision: u64,
     began_at: WallTime,
+    /// The topics of a copy that a cutover had stopped by then.
+    stopped_topics: Vec<String>,
 }
 
 impl RemoteVerification {
@@ -99,6 +101,7 @@ impl RemoteVerification {
         let state = leader.handle().state();
         let cut_over =
             state.topic_holds(task.name()).iter().filter(|(_, hold)| **hold != TopicHold::Paused);
+        let stopped_topics: Vec<_> = cut_over.map(|(topic, _)| topic.clone()).collect();
         let mut other_topics = other_topics(&state, task);
         // The override lets tasks of other clusters write to any of the topics.
         if start.is_scheduled && task.waivers().overrides(CheckItem::TOPIC_COLLISION) {
@@ -109,7 +112,7 @@ impl RemoteVerification {
             task_id: task.id().to_string(),
             other_topics,
             shards: copy_shards(task),
-            cut_over_topics: cut_over.map(|(topic, _)| topic.clone()).collect(),
+            cut_over_topics: stopped_topics.clone(),
             ..start
         };
         let began_at = clock::wall_now();
@@ -117,7 +120,15 @@ impl RemoteVerification {
         let order = Verify { id, start: Some(start), ..Verify::default() };
         let started = in_time(Box::pin(send_start(&leader, task, order))).await?;
         let node = started.node.parse().map_err(|_| WorkError::ResponseLost)?;
-        Ok(Self { leader, id, node, task: task.id().clone(), revision: task.revision(), began_at })
+        Ok(Self {
+            leader,
+            id,
+            node,
+            task: task.id().clone(),
+            revision: task.revision(),
+            began_at,
+            stopped_topics,
+        })
     }
 
     /// Returns the node's progress, and the comparisons that finished since the last call.
@@ -142,7 +153,7 @@ impl RemoteVerification {
     /// Stores the verdicts on the copied topics in an update, except those that may soon be known.
     pub(crate) async fn record(&self, update: &VerifyTaskResponse) {
         let topics = update.topics.iter().filter(|topic| !topic.is_transient).cloned().collect();
-        self.leader.record_verdicts(&self.task, self.began_at, topics).await;
+        self.leader.record_verdicts(&self.task, self.began_at, &self.stopped_topics, topics).await;
     }
 
     /// Stops the verification without waiting for the node to notice that the polls have ended.

@@ -63,7 +63,7 @@ pub use start::{FirstStart, TargetPartition};
 pub use target_limits::{LimitViolation, RecordShape, TargetLimits};
 pub use tidewire_shared::documents::spec::{rule_of, target_of};
 pub use tombstones::TombstoneWatch;
-pub use waiting::{PartitionEnds, WaitingRecords};
+pub use waiting::{PartitionEnds, WaitingRecords, nothing_to_copy};
 
 #[cfg(test)]
 mod tests;

@@ -49,7 +49,7 @@ pub struct ComparisonAllowances {
     pub source_is_compacted: bool,
     /// Whether the target topic is compacted.
     pub target_is_compacted: bool,
-    /// Whether producers have moved to the target.
+    /// Whether producers have moved to the target, and nothing copies the source's later records.
     pub is_cut_over: bool,
     /// Whether other producers may write anywhere in the target.
     pub has_other_writers: bool,
@@ -75,7 +75,8 @@ pub fn compare(
 struct Comparison<S, T> {
     source: LogCursor<S>,
     target: LogCursor<T>,
-    copied: i64,
+    /// The source offset up to which the target is expected to have the records.
+    expected_end: i64,
     window: usize,
     tally: PartitionTally,
 }
@@ -84,7 +85,8 @@ impl<S: CommittedLog, T: CommittedLog> Comparison<S, T> {
     fn new(source: S, target: T, allowed: ComparisonAllowances, window: usize) -> Self {
         let source = LogCursor::new(source, window);
         let target = LogCursor::new(target, window);
-        Self { source, target, copied: allowed.copied, window, tally: PartitionTally::new(allowed) }
+        let expected_end = if allowed.is_cut_over { i64::MAX } else { allowed.copied };
+        Self { source, target, expected_end, window, tally: PartitionTally::new(allowed) }
     }
 
     fn run(mut self, map: &[MapPoint]) -> Result<ComparisonOutcome, Fault> {
@@ -109,7 +111,7 @@ impl<S: CommittedLog, T: CommittedLog> Comparison<S, T> {
             self.tally_gap(source, target)?;
         }
         self.tally.reach_last_gap();
-        self.tally_gap(self.copied, i64::MAX)?;
+        self.tally_gap(self.expected_end, i64::MAX)?;
         // Read the rest of the source, because a record above the copied offset can also explain
         // why compaction removed an earlier record.
         while self.tally.has_pending_keys()

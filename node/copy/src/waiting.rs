@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidewire_delivery::hanging::BlockingTransaction;
+use tidewire_shared::status::topic_hold::late_records_remedy;
 use tidewire_shared::{Fault, FaultKind, MonotonicTime, Remedy, TopicHold, counted};
 
 /// How long a partition that is being read may stay at one offset before it is overdue. An ordinary
@@ -109,9 +110,7 @@ impl PartitionEnds<'_> {
 
         match self.hold {
             Some(TopicHold::CutOver) => held("cut over").remedy(
-                Remedy::from("move its producers to the target")
-                    .then(Remedy::run("copy the records, and repeat the cutover", resume))
-                    .or("give them up by removing the topic from the task"),
+                late_records_remedy(topic).or("give them up by removing the topic from the task"),
             ),
             Some(TopicHold::Paused | TopicHold::CuttingOver) => {
                 held("paused").remedy(Remedy::run("to copy the records, resume the topic", resume))
@@ -133,6 +132,17 @@ impl PartitionEnds<'_> {
                 ),
         }
     }
+}
+
+/// Returns the obstacle of a running task whose topics are all cut over.
+#[must_use]
+pub fn nothing_to_copy() -> Fault {
+    let message = "runs, but copies nothing, because all its topics are cut over";
+    let resume = "tidewire task resume <task> --topic TOPIC";
+    Fault::new(FaultKind::SourceState, "the task", message).remedy(
+        Remedy::run("finish the cutover, which pauses the task", "tidewire task cutover <task>")
+            .or(Remedy::run("undo the cutover of a topic, to copy it again", resume)),
+    )
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use tidewire_proto::node::v1::{CopyTask, VerifyStart};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::documents::spec::NamePattern;
 use tidewire_shared::{ClusterId, Fault, OffsetMap, RetryClass};
-use verdict::inconclusive;
+use verdict::{PartitionEvidence, inconclusive};
 
 use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
@@ -203,7 +203,11 @@ impl CopyVerification<'_> {
             self.compare_within_budget(partition, sample_bytes(), tally)?
         } else {
             let evidence = self.compare_whole(partition, &self.logs(partition)?)?;
-            self.verification.report(evidence.evaluate(subject, spec));
+            let outcome = evidence.outcome.with_late_as_missing();
+            let reported = PartitionEvidence { outcome, ..evidence };
+            self.verification.report(reported.evaluate(subject, spec));
+            tally.add_late(evidence.outcome.late);
+
             // The report counts the effects of rewinds and skipped records, but the verdict does
             // not.
             if evidence.outcome.first_difference.is_some()

@@ -57,6 +57,8 @@ struct State {
     /// Since when records have been known to wait in a source partition.
     waiting_since: Option<MonotonicTime>,
     obstacles: Obstacles,
+    /// Why the pipeline has nothing to deliver. Any obstacle is reported in its place.
+    idle_cause: Option<Fault>,
 }
 
 /// The start of the current window for measuring records per second.
@@ -108,6 +110,7 @@ impl StatusRecorder {
             blocked_as_of: None,
             waiting_since: None,
             obstacles: Obstacles::default(),
+            idle_cause: None,
             tables: TableReports::default(),
         };
         Self {
@@ -180,7 +183,8 @@ impl StatusRecorder {
         state.advance_rate();
         let mut report = state.report.clone();
         if report.phase == ShardPhase::Synchronizing {
-            report.fault = state.obstacles.current(now).map(|fault| fault.of_task(&self.task));
+            let fault = state.obstacles.current(now).or_else(|| state.idle_cause.clone());
+            report.fault = fault.map(|fault| fault.of_task(&self.task));
         }
         // An error of the whole shard usually makes its jobs fail too, and says more.
         if report.fault.is_none() {
@@ -220,6 +224,11 @@ impl StatusRecorder {
         let as_of = blocked_as_of.map(|time| ClockReading::now().to_monotonic(time));
         state.has_unread_partitions = has_any;
         state.blocked_as_of = as_of.or(state.blocked_as_of);
+    }
+
+    /// Records why the pipeline has nothing to deliver, if a user has to act on that.
+    pub(crate) fn set_idle_cause(&self, cause: Option<Fault>) {
+        self.state().idle_cause = cause;
     }
 
     /// Records since when records have waited in a source partition. The delay is at least their

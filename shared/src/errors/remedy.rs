@@ -214,6 +214,16 @@ impl Remedy {
         Self::from_steps(&steps)
     }
 
+    /// Changes the commands of each choice, and leaves the prose as it is.
+    #[must_use]
+    pub fn with_edited_commands(&self, edit: impl Fn(&mut Vec<String>)) -> Self {
+        let mut steps = self.steps();
+        for choice in steps.iter_mut().flat_map(|step| &mut step.choices) {
+            edit(&mut choice.commands);
+        }
+        Self::from_steps(&steps)
+    }
+
     /// Whether there is nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {

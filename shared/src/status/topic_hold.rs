@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Remedy;
+
 /// Why a topic is not being copied. Stored in the Raft log, so only append variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
@@ -23,4 +25,14 @@ impl TopicHold {
     pub fn as_str(self) -> &'static str {
         self.into()
     }
+}
+
+/// Returns the fix for records that a cut-over topic has only on the source. Copying continues at
+/// the stored offsets, so repeating the fix repeats no record. The leader adds the commands that
+/// follow, because they depend on the task's state.
+#[must_use]
+pub fn late_records_remedy(topic: &str) -> Remedy {
+    let resume = format!("tidewire task resume <task> --topic {topic}");
+    Remedy::from("stop any producer that still writes to the source")
+        .then(Remedy::run("copy the records, and repeat the cutover", resume))
 }

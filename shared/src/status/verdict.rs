@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::topic_hold::late_records_remedy;
 use crate::{Fault, FaultKind, Problem, ProblemKind, Remedy};
 
 /// The number of comparisons in a row that must fail before a verdict becomes unknown.
@@ -80,6 +81,16 @@ impl TopicVerdict {
         } else {
             "no comparison is scheduled"
         })
+    }
+
+    /// Creates the verdict of a cut-over topic whose source has `records` after the copied offsets.
+    #[must_use]
+    pub fn of_late_records(topic: &str, records: &str, at_ms: i64) -> Self {
+        let reason = format!("its source has {records} that the cutover did not copy");
+        Self {
+            remedy: late_records_remedy(topic),
+            ..Self::new(VerdictKind::Differs, at_ms, reason)
+        }
     }
 
     /// Whether a user has to act.

@@ -21,7 +21,12 @@ pub(super) fn paragraph(task: &TaskView) -> String {
 /// Says what the task has left to deliver.
 fn progress(task: &TaskView) -> String {
     if task.is_cut_over {
-        return "cut over".to_owned();
+        return match named_objects(task, ProblemKind::TopicDiffers) {
+            0 => "cut over".to_owned(),
+            count => {
+                format!("cut over, but {} may differ from the source", counted(count, "topic"))
+            }
+        };
     }
     let blocked = blocked_objects(task);
     if task.caught_up {
@@ -52,11 +57,13 @@ fn progress(task: &TaskView) -> String {
 
 /// Counts the blocked topics or tables, if there are any. The task's lag may omit their backlog.
 fn blocked_objects(task: &TaskView) -> Option<String> {
-    let problems = task.problems.entries.iter();
-    let names: BTreeSet<_> = problems
-        .filter(|problem| problem.kind == ProblemKind::PartlyBlocked)
-        .flat_map(|problem| &problem.names)
-        .collect();
+    let count = named_objects(task, ProblemKind::PartlyBlocked);
     let noun = if task.is_copy() { "blocked topic" } else { "blocked table" };
-    (!names.is_empty()).then(|| counted(names.len(), noun))
+    (count > 0).then(|| counted(count, noun))
+}
+
+/// Counts the topics or tables that have a problem of this kind.
+fn named_objects(task: &TaskView, kind: ProblemKind) -> usize {
+    let problems = task.problems.entries.iter().filter(|problem| problem.kind == kind);
+    problems.flat_map(|problem| &problem.names).collect::<BTreeSet<_>>().len()
 }

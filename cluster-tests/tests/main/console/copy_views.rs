@@ -100,3 +100,36 @@ fn steps_for_a_blocked_topic_and_a_group_on_the_target_lead_to_a_cutover() -> Re
     assert_eq!(next[0].text(), "orders 3");
     Ok(())
 }
+
+#[test]
+#[ignore = "needs a browser"]
+fn console_shows_what_a_forced_cutover_leaves_and_that_a_resumed_task_copies_nothing() -> Result<()>
+{
+    let task = CopyTask::new(1);
+    task.source.create_topic("orders", 1, &[])?;
+    task.source.write("orders", "orders", 0..5);
+    task.start("shards: 1");
+    task.catch_up();
+    task.run("verify");
+    task.pause();
+    task.source.write("orders", "orders", 5..45);
+    task.run("cutover --force");
+
+    let browser = &Browser::start()?;
+    open(browser, &task.cluster, "/tasks/mirror/topics")?;
+    browser.wait_for("#topic-list .comparison", "40 records")?;
+    assert!(!browser.text("#topic-list")?.contains("Matched"));
+    let has_success = "return document.querySelector('main .good') !== null";
+    assert_eq!(browser.run(has_success, &[])?, false);
+    inspect(browser, "cutover-forced")?;
+
+    task.follow_remedy(&task.wait_for_cause("differs"), &["resume", "cutover"]);
+    browser.wait_for("#cut-over-all.good", "All topics are cut over")?;
+
+    task.resume();
+    open(browser, &task.cluster, "/tasks/mirror")?;
+    browser.wait_for("#task .health", "Degraded")?;
+    browser.wait_for("#problems", "copies nothing")?;
+    assert!(!browser.text("main")?.contains("Caught up"));
+    Ok(())
+}

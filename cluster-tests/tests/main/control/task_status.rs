@@ -180,17 +180,14 @@ fn records_in_paused_or_cut_over_topics_degrade_a_copy() -> Result<()> {
     let (task, [first, second]) = two_topic_copy(name);
     task.run(&format!("pause --topic {first} --wait"));
     // Nothing waits in the paused topic yet.
-    task.catch_up();
     task.wait_healthy();
+    task.exits("wait --for caught-up --timeout 3s", 6, &[&format!("topic {first} is paused")]);
     kafka().write(&first, "paused", 0..3);
-    task.exits("wait --for caught-up --timeout 3s", 6, &[]);
     wait_for_lag(&task, "is paused", &first, 3);
     task.run(&format!("resume --topic {first}"));
     assert_eq!(records_when_caught_up(name), 13);
 
-    task.run("cutover");
-    task.wait("Paused");
-    task.resume();
+    task.run(&format!("cutover --topic {second}"));
     task.catch_up();
     kafka().write(&second, "late", 0..50);
     task.exits("wait --for caught-up --timeout 2m", 4, &[]);

@@ -158,6 +158,7 @@ fn forced_cutover_survives_the_loss_of_the_sources_site() {
     assert_mentions(&report["warnings"][0].to_string(), &["unreachable"]);
     assert_eq!(consume(&task.target, "app", "clicks", 1), ["clicks 3"]);
     assert_mentions(&task.run("history"), &["forced; clicks/0 at 5"]);
+    assert_eq!(task.wait_for_cause("unknown")["names"], json!(["clicks", "orders"]));
 }
 
 #[test]

@@ -153,6 +153,11 @@ impl ReportedTask {
         }
     }
 
+    /// Returns the tone of a complete cutover, which is a success only if no problem remains.
+    pub(crate) fn cutover_tone(&self) -> &'static str {
+        if self.problems().is_empty() { "good" } else { "warn" }
+    }
+
     pub(crate) fn is_topic_cut_over(&self, topic: &str) -> bool {
         self.hold(topic) == Some(TopicHold::CutOver)
     }

@@ -11,12 +11,14 @@ use tidewire_shared::documents::spec::{BadCopyRecord, KafkaTask, PostgresTask};
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::status::precheck::{CheckItem, PrecheckReport};
 use tidewire_shared::status::problem::{table_problems, topic_problems, verdict_problems};
+use tidewire_shared::status::topic_hold::late_records_remedy;
 use tidewire_shared::{
     Bottleneck, Desired, Fault, FaultKind, MonotonicTime, Phase, Problem, ProblemKind, Remedy,
     Survival, TaskSpec,
 };
 
 pub use self::history::ProblemHistory;
+use super::cutover_remedies::CutoverRemedies;
 use super::observed::ObservedCluster;
 use super::phase::shown_fault;
 use super::session::{ObservedShardPhase, ShardObservation};
@@ -50,6 +52,7 @@ impl TaskEvidence<'_> {
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let Self { task, observed, now, .. } = *self;
+        let remedies = CutoverRemedies::of(self.state, task);
         let mut problems = self.errors();
         problems.extend(self.failed_checks());
         problems.extend(self.file_difference());
@@ -79,16 +82,31 @@ impl TaskEvidence<'_> {
             TaskSpec::KafkaToKafka(spec) => {
                 problems.extend(topic_problems(observed.topic_problems(task, now)));
                 problems.extend(self.uncopied_records(spec));
-                let verdicts = self.state.verdicts(task.id()).into_iter();
-                problems.extend(verdict_problems(verdicts.flat_map(CopyVerdicts::iter)));
+                let of_verdicts = self.verdict_problems(&problems, &remedies);
+                problems.extend(of_verdicts);
             }
         }
 
         for problem in &mut problems {
-            problem.remedy = problem.remedy.of_task(task.name());
+            problem.remedy = remedies.complete(&problem.remedy);
         }
         problems.sort_by_key(|problem| problem.kind);
         problems
+    }
+
+    /// Returns the problems that follow from a copy's verdicts. Leaves out the late records that
+    /// are among the `reported` problems, because a running shard watches them too.
+    fn verdict_problems(
+        &self,
+        reported: &[Problem],
+        remedies: &CutoverRemedies<'_>,
+    ) -> Vec<Problem> {
+        let watched: Vec<_> =
+            reported.iter().flat_map(|problem| remedies.resumed_topics(&problem.remedy)).collect();
+        let verdicts = self.state.verdicts(self.task.id()).into_iter().flat_map(CopyVerdicts::iter);
+        verdict_problems(verdicts.filter(|(topic, verdict)| {
+            !watched.contains(&topic.as_str()) || verdict.remedy != late_records_remedy(topic)
+        }))
     }
 
     /// Returns the reports of the live owners of a running task.
@@ -131,8 +149,8 @@ impl TaskEvidence<'_> {
     fn explain(&self, fault: &Fault) -> Problem {
         let failed_at_ms = self.task.failure().map(|failure| failure.at_ms);
         let report = self.reports().find(|report| report.fault.as_ref() == Some(fault));
-        // If a copy keeps streaming despite a `SourceState` error, that error is about a paused or
-        // cut-over topic.
+        // If a copy keeps streaming despite a `SourceState` error, that error is about paused or
+        // cut-over topics.
         let is_held_topic = fault.kind == FaultKind::SourceState
             && self.task.spec().as_copy().is_some()
             && report.is_some_and(|report| report.phase == ObservedShardPhase::Synchronizing);

@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::{TopicVerdict, VerdictKind, WallTime};
+use tidewire_shared::{TopicVerdict, VerdictKind, WallTime, counted};
 
 /// The result of comparing one copied topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicResult {
     /// What the comparison has shown.
     pub verdict: TopicVerdict,
-    /// The number of missing, extra and different records that it found.
+    /// The number of missing, extra, different and late records that it found. A record is late if
+    /// it follows the copied offset of a cut-over topic.
     pub differences: u64,
-    /// Whether some of those are missing or different, instead of extra.
+    /// Whether some of those are missing or different, instead of extra or late.
     pub has_losses: bool,
 }
 
@@ -55,6 +56,25 @@ impl CopyVerdicts {
         self.topics.get(topic).map(|topic| WallTime::from_millis(topic.compared_at_ms))
     }
 
+    /// Returns the result to store for a cut-over topic whose source has `lag` offsets that are not
+    /// copied. Returns `None` if its verdict already counts them, or reports lost copies.
+    #[must_use]
+    pub fn result_of_lag(&self, topic: &str, lag: u64, now: WallTime) -> Option<TopicResult> {
+        let records = format!("up to {}", counted(lag, "record"));
+        let verdict = TopicVerdict::of_late_records(topic, &records, now.as_millis());
+
+        let mut differences = lag;
+        if let Some(StoredTopic { result, accepted_differences, .. }) = self.topics.get(topic) {
+            let is_counted = result.verdict.remedy == verdict.remedy && result.differences >= lag;
+            if is_counted || (result.has_losses && result.verdict.is_problem()) {
+                return None;
+            }
+            // The dismissal of other differences must not cover these records.
+            differences = differences.max(accepted_differences.saturating_add(1));
+        }
+        Some(TopicResult { verdict, differences, has_losses: false })
+    }
+
     /// Stores the results of a comparison that ran from `began_at_ms` to `at_ms`.
     pub(crate) fn record(
         &mut self,
@@ -79,6 +99,13 @@ impl CopyVerdicts {
     pub(crate) fn remove(&mut self, topics: &BTreeSet<String>, at_ms: i64) {
         self.topics.retain(|name, _| !topics.contains(name));
         self.removed_at_ms = at_ms;
+    }
+
+    /// Removes the verdicts on topics whose cutover is undone, because their late records will now
+    /// be copied. Keeps those that report lost copies, which only a rewind brings back.
+    pub(crate) fn reopen(&mut self, mut topics: BTreeSet<String>, at_ms: i64) {
+        topics.retain(|name| !self.topics.get(name).is_some_and(|topic| topic.result.has_losses));
+        self.remove(&topics, at_ms);
     }
 
     /// Accepts the verdicts that are problems, on the topics with these `names` or else on all.
@@ -154,6 +181,43 @@ mod tests {
         assert_eq!(compare(verdicts, Differs, 4), Some(Differs));
         compare(verdicts, Matched, 0);
         assert_eq!(compare(verdicts, Differs, 1), Some(Differs));
+    }
+
+    /// Records the lag of a cut-over topic, and returns whether the topic then has a problem.
+    fn lag_behind(verdicts: &mut CopyVerdicts, lag: u64) -> bool {
+        let result = verdicts.result_of_lag("t", lag, WallTime::from_millis(20));
+        verdicts.record(
+            &result.map(|result| ("t".to_owned(), result)).into_iter().collect(),
+            10,
+            20,
+        );
+        verdicts.differences().next().is_some()
+    }
+
+    #[test]
+    fn only_a_dismissal_of_the_late_records_themselves_covers_them() {
+        let verdicts = &mut CopyVerdicts::default();
+        assert!(lag_behind(verdicts, 7));
+        verdicts.dismiss(None);
+        assert!(!lag_behind(verdicts, 7));
+        assert!(lag_behind(verdicts, 8));
+
+        compare(verdicts, Differs, 100);
+        verdicts.dismiss(None);
+        assert!(lag_behind(verdicts, 8));
+    }
+
+    #[test]
+    fn undoing_a_cutover_ends_late_records_but_not_lost_copies() {
+        for has_losses in [false, true] {
+            let verdicts = &mut CopyVerdicts::default();
+            let verdict = TopicVerdict::new(Differs, 20, "");
+            let result = TopicResult { verdict, differences: 1, has_losses };
+            verdicts.record(&[("t".to_owned(), result)].into(), 10, 20);
+            assert!(lag_behind(verdicts, 7));
+            verdicts.reopen(["t".to_owned()].into(), 30);
+            assert_eq!(verdicts.differences().next().is_some(), has_losses);
+        }
     }
 
     #[test]

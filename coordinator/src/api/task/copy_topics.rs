@@ -3,13 +3,14 @@
 use tidewire_coordinator_core::leader::copy_topics::{
     CopyTopicSummary, TopicCopyState, TopicListFacts,
 };
+use tidewire_coordinator_core::leader::cutover_remedies::CutoverRemedies;
 use tidewire_coordinator_core::{CopyVerdicts, Task};
 use tidewire_proto::copy::v1::{
     CopyPartition, CopyTopic, CopyTopicState, ListCopyTopicsRequest, ListCopyTopicsResponse,
 };
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::documents::{spelling, topic_name};
-use tidewire_shared::{Remedy, TaskName, TopicVerdict};
+use tidewire_shared::{Remedy, TaskName};
 use tonic::Status;
 
 use crate::api::context::{find_task, with_term};
@@ -58,9 +59,10 @@ pub(crate) async fn list(
         topics.retain(|topic| topic.source == request.topic);
     }
 
+    let remedies = CutoverRemedies::of(&state, task);
     Ok(ListCopyTopicsResponse {
-        topics: topics.into_iter().map(|topic| to_wire(topic, task.name(), is_detailed)).collect(),
-        incomplete: obstacle.map(|fault| fault.of_task(task.name()).into()),
+        topics: topics.into_iter().map(|topic| to_wire(topic, &remedies, is_detailed)).collect(),
+        incomplete: obstacle.map(|fault| remedies.complete_fault(fault).into()),
     })
 }
 
@@ -82,7 +84,11 @@ fn unknown_topic(name: &str, topics: &[CopyTopicSummary<'_>], task: &TaskName) -
     error::not_found(&format!("source topic {shown} of task {task}"), remedy)
 }
 
-fn to_wire(topic: CopyTopicSummary<'_>, task: &TaskName, is_detailed: bool) -> CopyTopic {
+fn to_wire(
+    topic: CopyTopicSummary<'_>,
+    remedies: &CutoverRemedies<'_>,
+    is_detailed: bool,
+) -> CopyTopic {
     let state = match topic.state {
         TopicCopyState::Blocked => CopyTopicState::Blocked,
         TopicCopyState::Paused => CopyTopicState::Paused,
@@ -110,10 +116,10 @@ fn to_wire(topic: CopyTopicSummary<'_>, task: &TaskName, is_detailed: bool) -> C
         lag: topic.lag,
         offsets_per_second: topic.rate,
         partition_count: topic.partition_count.and_then(|count| u32::try_from(count).ok()),
-        verdict: topic.verdict.map(|verdict| {
-            TopicVerdict { remedy: verdict.remedy.of_task(task), ..verdict.clone() }.into()
-        }),
-        problems: problems.map(|problem| problem.fault.clone().of_task(task).into()).collect(),
+        verdict: topic.verdict.map(|verdict| remedies.complete_verdict(verdict).into()),
+        problems: problems
+            .map(|problem| problem.fault.clone().of_task(remedies.task).into())
+            .collect(),
         partitions,
         target_topic: topic.target.unwrap_or_default(),
     }

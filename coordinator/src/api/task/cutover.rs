@@ -6,6 +6,7 @@ pub(crate) mod survey;
 
 use std::time::Duration;
 
+use tidewire_coordinator_core::leader::cutover_remedies::CutoverRemedies;
 use tidewire_coordinator_core::{
     CommandKind, CopyVerdicts, Task, TaskAction, allowed_actions, settled_phase,
 };
@@ -34,6 +35,7 @@ pub(crate) async fn step(
 ) -> Result<CutOverTaskResponse, Status> {
     let (id, object) = resolve(&leader, &request.name)?;
     wait_for_restart(&leader, &id).await?;
+    let began_at = clock::wall_now();
     let state = leader.handle().state();
     let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
     task.check_topic_holds().map_err(|rejection| error::rejected(&rejection))?;
@@ -81,6 +83,7 @@ pub(crate) async fn step(
         request: &request,
         facts: &facts,
         holds,
+        remedies: CutoverRemedies::of(&state, task),
         translated: &translated,
         problems: &problems,
         is_running: task.may_run(),
@@ -88,6 +91,12 @@ pub(crate) async fn step(
     };
     let CutoverStep { stage, activity, obstacles, change } = situation.step();
     let warnings = situation.warnings();
+    // Store what is left behind first, so that no topic is ever shown as cut over without it.
+    if !request.dry_run {
+        let left = situation.left_behind(stage, clock::wall_now());
+        leader.record_results(&id, began_at, left.unknown).await;
+        leader.record_lags(&id, began_at, left.lags).await;
+    }
     if let Some((topics, to)) = change {
         let notes = if to == Some(TopicHold::CutOver) {
             situation.audit_notes(&topics)

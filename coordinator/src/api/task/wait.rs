@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
 use tidewire_client::wait::{POLL_INTERVAL, TaskWait, WaitCondition};
+use tidewire_coordinator_core::leader::cutover_remedies::CutoverRemedies;
 use tidewire_proto::admin::v1::{WaitTaskRequest, WaitTaskResponse};
-use tidewire_shared::TaskId;
+use tidewire_shared::{Remedy, TaskId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -72,7 +73,10 @@ impl ProgressStream {
                 pending.clone_from(&update.pending);
                 self.send(update).await?;
             }
-            check.map_err(|fault| error::refused(&fault.object, &fault.message, fault.remedy))?;
+            if let Err(fault) = check {
+                let remedy = self.complete_remedy(fault.remedy);
+                return Err(error::refused(&fault.object, &fault.message, remedy));
+            }
 
             if wait.needs_end(&task) {
                 wait.set_end(&task, read_source_end(&self.leader, &self.task, &self.object).await);
@@ -82,6 +86,15 @@ impl ProgressStream {
             read(&self.leader).await?;
         }
         Err(client_left())
+    }
+
+    /// Adds the commands that a cut-over topic needs to a remedy.
+    fn complete_remedy(&self, remedy: Remedy) -> Remedy {
+        let state = self.leader.handle().state();
+        match state.task(&self.task) {
+            Some(task) => CutoverRemedies::of(&state, task).complete(&remedy),
+            None => remedy,
+        }
     }
 
     /// Sends an update about a step other than waiting.

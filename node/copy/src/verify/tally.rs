@@ -23,6 +23,10 @@ pub struct ComparisonOutcome {
     pub extra: u64,
     /// Source records in whose position the target has another record.
     pub different: u64,
+    /// Records that a cut-over topic's source has after the copied offset. They are not `missing`.
+    pub late: u64,
+    /// The source offset of the first of those.
+    pub first_late: Option<i64>,
     /// Records that only the source has, for an allowed reason.
     pub allowed_in_source: u64,
     /// Records that only the target has, for an allowed reason.
@@ -51,6 +55,20 @@ impl ComparisonOutcome {
     pub fn of_deletion(first: i64, count: u64) -> Self {
         let first_difference = Some(DifferingOffsets { source: Some(first), target: None });
         Self { missing: count, first_difference, ..Self::default() }
+    }
+
+    /// Returns the outcome in which the `late` records count as missing.
+    #[must_use]
+    pub fn with_late_as_missing(self) -> Self {
+        let first_late =
+            self.first_late.map(|offset| DifferingOffsets { source: Some(offset), target: None });
+        Self {
+            missing: self.missing + self.late,
+            first_difference: self.first_difference.or(first_late),
+            late: 0,
+            first_late: None,
+            ..self
+        }
     }
 
     /// Counts the records in `deleted_early` as missing.
@@ -175,6 +193,14 @@ impl PartitionTally {
     /// start of the logs: if the task began after the record, or if the target has deleted its
     /// first records.
     pub(super) fn only_in_source(&mut self, record: &LogRecord) {
+        if self.allowed.is_cut_over && record.offset >= self.allowed.copied {
+            // The source may have compacted a copied record because of this one.
+            self.supersede(record);
+            self.outcome.late += 1;
+            self.outcome.first_late.get_or_insert(record.offset);
+            return;
+        }
+
         self.source.supersede(record);
         let ComparisonAllowances {
             start,

@@ -184,6 +184,19 @@ fn other_producers_are_allowed_only_after_the_last_record_of_a_cut_over_topic() 
 }
 
 #[test]
+fn records_after_the_copied_offset_of_a_cut_over_topic_are_late_instead_of_missing() {
+    let allowed = ComparisonAllowances { is_cut_over: true, copied: 3, ..strict() };
+    let outcome = run(&records(0..5), &records([0, 1, 2, 9]), allowed);
+    assert_eq!((outcome.missing, outcome.late, first(outcome)), (0, 2, None));
+    let reported = outcome.with_late_as_missing();
+    assert_eq!((reported.missing, first(reported)), (2, Some((Some(3), None))));
+
+    let outcome = run(&records(0..5), &records([0, 2]), allowed);
+    assert_eq!((outcome.missing, outcome.late), (1, 2));
+    assert_eq!(first(outcome.with_late_as_missing()), Some((Some(1), None)));
+}
+
+#[test]
 fn timestamp_zero_matches_any_timestamp() {
     let outcome =
         run(&[(0, 1, Some(1)), (5, 2, Some(2))], &[(7, 1, Some(1)), (6, 2, Some(2))], strict());

@@ -41,7 +41,7 @@ impl PartitionDoubt {
 pub struct TopicFinding {
     /// The verdict.
     pub verdict: TopicVerdict,
-    /// The number of missing, extra and different records.
+    /// The number of missing, extra, different and late records.
     pub differences: u64,
     /// Whether some of those are missing or different.
     pub has_losses: bool,
@@ -56,6 +56,7 @@ pub struct TopicTally {
     missing: u64,
     extra: u64,
     different: u64,
+    late: u64,
     /// The first source offset of each partition whose copy is missing or different.
     first_missing: BTreeMap<u32, i64>,
     is_sample: bool,
@@ -75,6 +76,11 @@ impl TopicTally {
         }
     }
 
+    /// Adds the records that a partition of a cut-over topic has after the copied offset.
+    pub fn add_late(&mut self, count: u64) {
+        self.late += count;
+    }
+
     /// Notes that a partition was compared only in part.
     pub fn note_sample(&mut self, has_rewinds_or_skips: bool) {
         self.is_sample = true;
@@ -92,9 +98,13 @@ impl TopicTally {
     #[must_use]
     pub fn finish(self, topic: &str, now: WallTime) -> TopicFinding {
         let at_ms = now.as_millis();
-        let differences = self.missing + self.extra + self.different;
+        let differences = self.missing + self.extra + self.different + self.late;
+        let has_losses = self.missing + self.different > 0;
         let records = counted(self.matched, "record");
         let verdict = match &self.doubt {
+            _ if self.late > 0 && !has_losses => {
+                TopicVerdict::of_late_records(topic, &counted(self.late, "record"), at_ms)
+            }
             _ if differences > 0 => self.difference(topic, at_ms),
             Some(doubt) if doubt.kind != DoubtKind::Chosen || self.matched == 0 => TopicVerdict {
                 remedy: doubt.remedy.clone(),
@@ -117,14 +127,14 @@ impl TopicTally {
         TopicFinding {
             verdict,
             differences,
-            has_losses: differences > self.extra,
+            has_losses,
             is_transient: may_end_soon && differences == 0,
         }
     }
 
     fn difference(&self, topic: &str, at_ms: i64) -> TopicVerdict {
         let counts = [
-            (self.missing, "missing record"),
+            (self.missing + self.late, "missing record"),
             (self.extra, "extra record"),
             (self.different, "different record"),
         ];
@@ -161,6 +171,20 @@ pub fn copy_again(topic: &str, offsets: &BTreeMap<u32, i64>) -> Remedy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn late_records_need_a_rewind_only_if_copies_are_lost_too() {
+        for (lost, needs_rewind) in [(0, false), (2, true)] {
+            let mut tally = TopicTally::default();
+            tally.add(0, &ComparisonOutcome::of_deletion(3, lost));
+            tally.add_late(7);
+            let TopicFinding { verdict, differences, has_losses, .. } =
+                tally.finish("t", WallTime::default());
+            assert_eq!((verdict.kind, differences), (VerdictKind::Differs, lost + 7));
+            assert_eq!(has_losses, needs_rewind);
+            assert_eq!(verdict.remedy.text().contains("rewind"), needs_rewind);
+        }
+    }
 
     #[test]
     fn difference_outweighs_a_doubt_and_a_doubt_outweighs_a_match() {

@@ -7,6 +7,7 @@ use std::time::Instant;
 use tidewire_copy::offset_map::{MapRecorder, is_current};
 use tidewire_copy::{
     CopiedTopic, CopyLayout, CopyProgress, PartitionFacts, TargetLimits, TombstoneWatch,
+    nothing_to_copy,
 };
 use tidewire_delivery::record_batch::Codec;
 use tidewire_delivery::startup::{PinPolicy, StreamStart};
@@ -105,6 +106,7 @@ impl CopyPipelineBuilder<'_> {
 
         denials::explain(self.task, &self.clients, &self.layout, &self.state, self.telemetry).await;
         let unread = self.unread_partitions();
+        self.telemetry.status.set_idle_cause(self.is_all_cut_over().then(nothing_to_copy));
         let route_writer = CopyWriter::new(progress, slots, unread, checks, self.telemetry.clone());
         let map_keeper = self.map_keeper(&target.settings, maps, recent, &kill);
         let schema_sync = self.schema_sync(&kill);
@@ -201,6 +203,13 @@ impl CopyPipelineBuilder<'_> {
             TombstoneWatch::new(&claim.position, &self.layout, params, &of_source, wall_now());
         let codecs = self.codecs(&target.path).await?;
         Ok(CopyChecks { source: self.identity(), admission, bad_records, codecs, tombstones, maps })
+    }
+
+    /// Whether the task has no topics except those that are cut over. Only one shard says so.
+    fn is_all_cut_over(&self) -> bool {
+        self.layout.topics().is_empty()
+            && !self.layout.is_shard_empty()
+            && self.state.lock().holds.values().any(|hold| *hold == TopicHold::CutOver)
     }
 
     /// Returns the recorded offsets of blocked, paused and cut-over partitions, so that their lag

@@ -166,9 +166,7 @@ impl CopyVerification<'_> {
         let is_cut_over = self.cut_over_topics.contains(&partition.topic.source.name);
 
         let allowed = ComparisonAllowances {
-            // After a cutover, expect the target to have all source records, because nothing will
-            // copy those that reach the source later.
-            copied: if is_cut_over { logs.source.end } else { logs.copied },
+            copied: logs.copied,
             target_starts_earlier: logs.source.start > 0
                 || spec.existing_data == ExistingData::Append,
             start: first.map_or(if may_start_late { i64::MAX } else { 0 }, |first| first.source),

@@ -12,6 +12,8 @@ const PARTITION: &str = "CREATE TABLE part PARTITION OF events FOR VALUES FROM (
 const FILTERED: &str = "objects.1: {tables: [public.events], where: id > 1}";
 const ALL_TABLES: &str = "CREATE PUBLICATION theirs FOR ALL TABLES";
 const THEIRS: &str = "source.publication: {mode: existing, name: theirs}";
+const INSERT_MARKER: &str =
+    "INSERT INTO t SELECT count(*) + 100, 'marker ' || count(*) FROM t RETURNING note";
 
 /// Starts a task that sends all tables to the topic of its name, and waits for its snapshot.
 fn start(name: &str, schema: &str, lines: &str) -> CdcTask {
@@ -36,14 +38,16 @@ fn filtering(task: &CdcTask, patterns: &str) -> String {
 
 /// Waits until `table` waits because it was `former`, and asserts that nothing was revealed.
 #[track_caller]
-fn assert_waits(task: &CdcTask, table: &str, former: &str) {
+fn assert_waits(task: &mut CdcTask, table: &str, former: &str) {
     let reason = format!("because it was public.{former}");
     task.wait_for(|status| {
         let table = table_status(status, table);
         let waits = table["state"] == "waiting" && table["error"].to_string().contains(&reason);
         (waits && status["health"] == "degraded") || json_text(task.name()).contains(r#""secret""#)
     });
-    task.catch_up();
+    // The task cannot catch up, so a row of `t` shows that the stream has passed the earlier ones.
+    let marker = task.texts(INSERT_MARKER).remove(0);
+    until("a later row is delivered", || json_text(task.name()).contains(&marker));
     assert!(!json_text(task.name()).contains(r#""secret""#), "{}", json_text(task.name()));
     assert_mentions(&task.status()["problems"].to_string(), &[&reason, "`exclude`"]);
 }
@@ -52,18 +56,32 @@ fn assert_waits(task: &CdcTask, table: &str, former: &str) {
 fn excluded_table_is_not_delivered_after_a_rename() {
     let mut task = start("renamed-secrets", SECRETS, "objects.0.exclude: [public.secrets]");
     task.sql("ALTER TABLE secrets RENAME TO vault");
-    assert_waits(&task, "vault", "secrets");
+    assert_waits(&mut task, "vault", "secrets");
 
     // The restriction is stored with the position.
     task.pause();
     task.sql("ALTER TABLE vault RENAME TO safe");
     task.resume();
-    assert_waits(&task, "safe", "secrets");
+    assert_waits(&mut task, "safe", "secrets");
     assert_eq!(task.texts(PUBLISHED), ["t"]);
 
     task.update("objects.0.tables: ['public.*', public.safe]");
     until("the document releases the table", || json_text(task.name()).contains(r#""secret""#));
     task.wait_healthy();
+}
+
+#[test(guarantee = "A task is not caught up while a selected table waits")]
+fn wait_for_caught_up_names_a_waiting_table_and_ends_with_its_release() {
+    let mut task = start("awaited-secrets", SECRETS, "objects.0.exclude: [public.secrets]");
+    task.sql("ALTER TABLE secrets RENAME TO vault");
+    assert_waits(&mut task, "vault", "secrets");
+    task.exits("wait --for caught-up --timeout 5s", 6, &["in time: table public.vault"]);
+    assert_eq!(task.status()["caughtUp"], false);
+    assert!(!task.run("get").contains("progress: caught up"));
+
+    task.update("objects.0.tables: ['public.*', public.vault]");
+    task.catch_up();
+    assert_mentions(&json_text(task.name()), &[r#""secret""#]);
 }
 
 #[test]
@@ -74,9 +92,9 @@ fn excluded_table_is_not_delivered_by_an_at_least_once_task_after_a_rename() {
     task.pause();
     task.sql("ALTER TABLE secrets RENAME TO vault");
     task.resume();
-    task.catch_up();
+    assert_waits(&mut task, "vault", "secrets");
     task.sql("INSERT INTO vault VALUES (2, 'secret')");
-    assert_waits(&task, "vault", "secrets");
+    assert_waits(&mut task, "vault", "secrets");
 }
 
 #[test]
@@ -100,7 +118,7 @@ fn table_that_is_created_and_renamed_during_a_pause_is_not_delivered() {
     task.sql(SECRETS);
     task.sql("ALTER TABLE secrets RENAME TO secrets_old");
     task.resume();
-    assert_waits(&task, "secrets_old", "secrets");
+    assert_waits(&mut task, "secrets_old", "secrets");
 
     // A name from before the task restricts nothing.
     wait_for_table(&task, "older", |table| table["state"] == "streaming");
@@ -175,7 +193,7 @@ fn table_that_only_the_stream_shows_as_excluded_is_not_delivered() {
     task.sql(SECRETS);
     task.sql("ALTER TABLE secrets RENAME TO vault; INSERT INTO vault VALUES (2, 'secret')");
     task.resume();
-    assert_waits(&task, "vault", "secrets");
+    assert_waits(&mut task, "vault", "secrets");
 }
 
 #[test]
@@ -193,7 +211,7 @@ fn rows_are_not_delivered_once_their_table_has_an_excluded_name() {
 fn detached_partition_keeps_the_filter_of_its_table() {
     let mut task = start("detached-filter", &format!("{EVENTS}; {PARTITION}"), FILTERED);
     task.sql("ALTER TABLE events DETACH PARTITION part");
-    assert_waits(&task, "part", "events");
+    assert_waits(&mut task, "part", "events");
 
     task.update(&FILTERED.replace("public.events", "public.events, public.part"));
     let table = wait_for_table(&task, "part", |table| table["state"] == "streaming");
@@ -210,7 +228,7 @@ fn partition_that_comes_and_goes_during_a_pause_keeps_the_filter() {
     task.sql(PARTITION);
     task.sql("ALTER TABLE events DETACH PARTITION part");
     task.resume();
-    assert_waits(&task, "part", "events");
+    assert_waits(&mut task, "part", "events");
 }
 
 #[test]

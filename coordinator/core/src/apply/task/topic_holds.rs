@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_shared::version::Feature;
 use tidewire_shared::{Desired, TaskId, TaskName, TopicHold};
 
+use crate::apply::activity::edit_verdicts;
 use crate::state::cluster::ClusterState;
 use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 
@@ -11,6 +13,7 @@ use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, Rejec
 pub const MAX_HELD_TOPICS: usize = 20_000;
 
 /// Holds topics, or releases them if `hold` is `None`, and restarts the shards if that is a change.
+/// The release of a topic that a cutover has stopped also ends its verdict.
 pub(crate) fn apply(
     state: &mut ClusterState,
     id: &TaskId,
@@ -24,9 +27,13 @@ pub(crate) fn apply(
     let name = task.name().clone();
     let before = state.topic_holds.get(&name).cloned().unwrap_or_default();
     let mut holds = before.clone();
+    let mut reopened = BTreeSet::new();
     for topic in topics {
         let previous_hold = holds.remove(topic);
         check_transition(&name, topic, previous_hold, hold)?;
+        if is_stopped_by_cutover(previous_hold) && !is_stopped_by_cutover(hold) {
+            reopened.insert(topic.clone());
+        }
         if let Some(hold) = hold {
             holds.insert(topic.clone(), hold);
         }
@@ -40,6 +47,9 @@ pub(crate) fn apply(
     if holds != before {
         task.restart_shards(at_ms);
         state.cutovers.remove(id);
+    }
+    if !reopened.is_empty() && state.allows(Feature::REOPENED_VERDICTS) {
+        edit_verdicts(state, id, |verdicts| verdicts.reopen(reopened, at_ms));
     }
     if holds.is_empty() {
         state.topic_holds.remove(&name);
@@ -68,6 +78,10 @@ pub(crate) fn record_cutover(
     }
     state.cutovers.insert(id.clone(), revision);
     CommandOutcome::Done
+}
+
+fn is_stopped_by_cutover(hold: Option<TopicHold>) -> bool {
+    matches!(hold, Some(TopicHold::CuttingOver | TopicHold::CutOver))
 }
 
 fn check_transition(

@@ -10,6 +10,7 @@
 //! result.
 
 mod findings;
+mod left_behind;
 mod readiness;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::TopicHolds;
+use tidewire_coordinator_core::leader::cutover_remedies::CutoverRemedies;
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, Group, GroupState, Partition, Stage};
 use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::{Fault, TopicHold, TopicProblem, counted};
@@ -28,6 +30,7 @@ pub(super) struct CutoverSituation<'a> {
     pub(super) request: &'a CutOverTaskRequest,
     pub(super) facts: &'a CutoverFacts,
     pub(super) holds: &'a TopicHolds,
+    pub(super) remedies: CutoverRemedies<'a>,
     /// The topics that had stopped before `facts` were collected, and whose groups were translated.
     pub(super) translated: &'a [String],
     pub(super) problems: &'a [TopicProblem],

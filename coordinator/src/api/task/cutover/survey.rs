@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use tidewire_coordinator_core::leader::cutover_remedies::CutoverRemedies;
 use tidewire_coordinator_core::leader::group_survey::SurveyPeriod;
 use tidewire_coordinator_core::{ClusterState, CopyVerdicts, Task};
 use tidewire_proto::copy::v1::{ListCopyGroupsRequest, ListCopyGroupsResponse};
@@ -129,6 +130,7 @@ async fn inspect(
         request: &request,
         facts: &facts,
         holds: state.topic_holds(task.name()),
+        remedies: CutoverRemedies::of(state, task),
         translated: &[],
         problems: &problems,
         is_running: task.may_run(),

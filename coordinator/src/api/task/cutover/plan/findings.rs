@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::TopicResult;
+use tidewire_coordinator_core::leader::cutover_remedies::MOVED_GROUPS;
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, Finding, Group, GroupState, Partition};
 use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::documents::spec::glob_matches;
 use tidewire_shared::errors::remedy::shell_word;
+use tidewire_shared::status::topic_hold::late_records_remedy;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskName, TopicHold, counted};
 
 use super::{CutoverSituation, lag};
@@ -139,7 +141,12 @@ impl CutoverSituation<'_> {
     pub(super) fn late_records(&self) -> Vec<Fault> {
         let behind = self.facts.partitions.iter().filter(|at| lag(at) > 0);
         let topics: BTreeSet<_> = behind.map(|partition| partition.topic.as_str()).collect();
-        topics.into_iter().map(late_records_fault).collect()
+        topics.into_iter().map(|topic| self.late_records_fault(topic)).collect()
+    }
+
+    pub(super) fn late_records_fault(&self, topic: &str) -> Fault {
+        topic_fault(topic, "has records that its cutover did not copy")
+            .remedy(self.remedies.complete(&late_records_remedy(topic)))
     }
 
     /// Returns what clients may lose or read twice.
@@ -182,8 +189,10 @@ impl CutoverSituation<'_> {
         if self.remaining().next().is_none() {
             return warnings;
         }
+        // The fix for late records accepts moved groups, whether or not there are any.
         let unused = self.request.accept.iter().filter(|name| {
-            !self.facts.findings.iter().any(|finding| glob_matches(name, &finding.name))
+            *name != MOVED_GROUPS
+                && !self.facts.findings.iter().any(|finding| glob_matches(name, &finding.name))
         });
         warnings.extend(unused.map(|name| {
             format!(
@@ -222,14 +231,6 @@ impl CutoverSituation<'_> {
 
         warnings
     }
-}
-
-pub(super) fn late_records_fault(topic: &str) -> Fault {
-    topic_fault(topic, "has records that its cutover did not copy").remedy(
-        Remedy::from("stop its producers")
-            .then(resume_topic("to copy the records, resume the topic", topic))
-            .then("resume the task if it is paused, and cut over again"),
-    )
 }
 
 fn group_fault(group: &Group, message: &str, remedy: Remedy) -> Fault {

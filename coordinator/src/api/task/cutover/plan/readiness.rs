@@ -8,7 +8,7 @@ use tidewire_proto::cutover::v1::{Group, GroupState};
 use tidewire_proto::node::v1::GroupActivity;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskName, TopicHold};
 
-use super::findings::{late_records_fault, parsed, resume_topic};
+use super::findings::{parsed, resume_topic};
 use super::{CutoverSituation, lag};
 
 /// The most topics whose obstacles are listed for one group.
@@ -114,7 +114,7 @@ impl CutoverSituation<'_> {
         let mut obstacles = ObstaclesBySubject::default();
         for partition in &self.facts.partitions {
             let obstacle = if self.is_cut_over(&partition.topic) {
-                (lag(partition) > 0).then(|| late_records_fault(&partition.topic))
+                (lag(partition) > 0).then(|| self.late_records_fault(&partition.topic))
             } else {
                 self.partition_obstacle(partition)
             };

@@ -2,12 +2,13 @@ use TopicHold::{CutOver, CuttingOver, Paused};
 use tidewire_proto::copy::v1::GroupReadiness;
 use tidewire_proto::cutover::v1::{Finding, GroupOffset};
 use tidewire_proto::node::v1::GroupActivity;
-use tidewire_shared::{FaultKind, TaskName};
+use tidewire_shared::{FaultKind, TaskName, WallTime};
 
 use super::*;
 
 /// A running task whose topic `orders` is drained, and read by the translated group `app`.
 struct Case {
+    task: TaskName,
     request: CutOverTaskRequest,
     facts: CutoverFacts,
     holds: TopicHolds,
@@ -32,6 +33,7 @@ impl Case {
             ..Default::default()
         };
         Self {
+            task: "move".parse().unwrap(),
             request: CutOverTaskRequest::default(),
             facts: CutoverFacts {
                 partitions: vec![partition],
@@ -51,11 +53,12 @@ impl Case {
     }
 
     fn situation(&self) -> CutoverSituation<'_> {
-        let Self { request, facts, holds, translated, is_running, target_brokers } = self;
+        let Self { task, request, facts, holds, translated, is_running, target_brokers } = self;
         CutoverSituation {
             request,
             facts,
             holds,
+            remedies: CutoverRemedies { task, holds, is_paused: !is_running, is_whole: false },
             translated,
             problems: &[],
             is_running: *is_running,
@@ -185,6 +188,21 @@ fn records_written_after_the_cutover_are_reported() {
         case.situation().warnings(),
         ["orders/0 has 3 offsets that the task has not copied"]
     );
+}
+
+#[test]
+fn only_a_complete_cutover_leaves_records_behind() {
+    let left = |hold, change: fn(&mut Case)| {
+        let case = Case::new(hold).with(change).with(|it| it.request.force = true);
+        let left = case.situation().left_behind(case.step().0, WallTime::default());
+        (left.lags.get("orders").copied(), left.unknown.len())
+    };
+    assert_eq!(left(None, behind), (None, 0));
+    assert_eq!(left(Some(CuttingOver), |_| ()), (None, 0));
+    assert_eq!(left(Some(CuttingOver), behind), (Some(3), 0));
+    assert_eq!(left(Some(CutOver), behind), (Some(3), 0));
+    assert_eq!(left(Some(CuttingOver), dead_source), (None, 1));
+    assert_eq!(left(Some(CutOver), dead_source), (None, 0));
 }
 
 #[test]
