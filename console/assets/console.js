@@ -1,6 +1,7 @@
 // Updates the console's server-rendered pages in place. Templates opt in with `data-` attributes:
 //
 //   data-live           The element is refreshed by fetching the page again.
+//   data-key            Like an `id`, names the object that the controls inside belong to, but need not be unique.
 //   data-retry          The page reloads once it can be fetched.
 //   data-filter         The form's fields become the query string as the user types.
 //   data-sort           The link sorts its table without leaving the page, so it keeps the focus.
@@ -9,7 +10,10 @@
 //   data-busy           The text to show while the button's request runs.
 //   data-press-on-load  The button is pressed when the page has loaded.
 //   data-continue       The button is pressed when it appears in the response to a form.
-//   data-clear          The field is emptied after its form has succeeded.
+//   data-clear          The field is emptied after its form has succeeded, if the button has one of these values.
+//   data-enter          Enter in the field presses the button with this ID, instead of the form's first.
+//   data-echo           The element shows the named field's text, or `data-if-set`, or else `data-if-empty`.
+//   data-outdated-by    The element is hidden once one of the named fields is edited.
 //   data-variant        The `select` decides on the text input and the help beside it.
 //   data-only-with      The element is shown while the named field has one of `data-values`.
 //   data-copy           The button copies the nearest `data-text` elements, one per line.
@@ -21,6 +25,8 @@ const STALE_TIMEOUT_MS = 4000;
 const TYPING_TIMEOUT_MS = 250;
 const BUSY_TIMEOUT_MS = 300;
 const UNREACHABLE = "The console does not answer.";
+/** The elements whose state belongs to the user. */
+const CONTROLS = "input:not([type=hidden]), select, textarea, button, details";
 
 /** Counts the user's actions, so that a response from before the latest one is dropped. */
 let generation = 0;
@@ -30,6 +36,8 @@ let posts = Promise.resolve();
 let typingTimer = 0;
 /** @type {HTMLFormElement | null} The form whose autosave is waiting for the user to stop typing. */
 let unsaved = null;
+/** @type {Set<string>} The names of the fields that were edited since a button was last pressed. */
+const edited = new Set();
 let staleTimer = 0;
 let refreshedAt = new Date();
 
@@ -53,17 +61,71 @@ function part(id, page = document) {
   return element;
 }
 
-/** @param {Node} node */
+/**
+ * Returns what identifies a node among its siblings.
+ * @param {Node} node
+ */
 function keyOf(node) {
-  return `${node.nodeName}#${node instanceof Element ? (node.getAttribute("id") ?? "") : ""}`;
+  if (!(node instanceof Element)) return node.nodeName;
+  const value = node instanceof HTMLOptionElement ? node.value : null;
+  return `${node.nodeName}#${node.getAttribute("id") ?? node.getAttribute("data-key") ?? value ?? ""}`;
 }
 
 /**
- * Changes `current` to equal `next`. Elements are reused, so focus, scrolling and typed text survive.
+ * Returns what identifies a control in the whole page: the object that it belongs to, and what it sends.
+ * @param {Element} control
+ */
+function identityOf(control) {
+  if (control.hasAttribute("id")) return keyOf(control);
+  const owner = control.closest("[id], [data-key]");
+  let attributes = ["name"];
+  if (control.matches("[type=checkbox], [type=radio]")) attributes = ["name", "value"];
+  // A button that alternates between two actions on one object keeps the focus.
+  if (control.matches("button")) attributes = ["formaction", "value"];
+  return JSON.stringify([owner && keyOf(owner), control.nodeName, ...attributes.map((it) => control.getAttribute(it))]);
+}
+
+/**
+ * @template {Node} T
+ * @param {T[]} nodes
+ * @param {(node: T) => string} key
+ */
+function groupBy(nodes, key) {
+  /** @type {Map<string, T[]>} */
+  const groups = new Map();
+  for (const node of nodes) {
+    const name = key(node);
+    if (!groups.get(name)?.push(node)) groups.set(name, [node]);
+  }
+  return groups;
+}
+
+/**
+ * Changes `region` to equal `next`. A control keeps its element wherever it moves, and no other control gets that
+ * element. What the user has typed, ticked, opened or focused therefore stays with its object.
+ * @param {Element} region
+ * @param {Element} next
+ */
+function update(region, next) {
+  const focused = document.activeElement;
+  morph(region, next, groupBy([...region.querySelectorAll(CONTROLS)], identityOf));
+  if (focused instanceof HTMLElement && focused !== document.activeElement) focused.focus({ preventScroll: true });
+}
+
+/**
+ * @param {Node} node
+ * @returns {node is HTMLElement}
+ */
+function isControl(node) {
+  return node instanceof Element && node.matches(CONTROLS);
+}
+
+/**
  * @param {Node} current
  * @param {Node} next
+ * @param {Map<string, Element[]>} controls The region's controls that have no new place yet, by identity.
  */
-function morph(current, next) {
+function morph(current, next, controls) {
   if (!(current instanceof Element && next instanceof Element)) {
     if (current.nodeValue !== next.nodeValue) current.nodeValue = next.nodeValue;
     return;
@@ -75,22 +137,21 @@ function morph(current, next) {
     const isUsersChoice = name === "open" && !next.querySelector("[aria-invalid]");
     if (!isUsersChoice && current.getAttribute(name) !== value) current.setAttribute(name, value);
   }
-  /** @type {Map<string, ChildNode[]>} */
-  const reusable = new Map();
-  for (const child of current.childNodes) {
-    const key = keyOf(child);
-    if (!reusable.get(key)?.push(child)) reusable.set(key, [child]);
-  }
+
+  const reusable = groupBy([...current.childNodes].filter((it) => !isControl(it)), keyOf);
   const children = [...next.childNodes].map((child) => {
-    const match = reusable.get(keyOf(child))?.shift();
-    if (match) morph(match, child);
-    return match ?? child;
+    const candidates = isControl(child) ? controls.get(identityOf(child)) : reusable.get(keyOf(child));
+    const match = candidates?.shift() ?? document.importNode(child);
+    morph(match, child, controls);
+    return match;
   });
-  [...reusable.values()].flat().forEach((unused) => unused.remove());
+  const kept = new Set(children);
+  [...current.childNodes].filter((it) => !kept.has(it)).forEach((unused) => unused.remove());
+
   // Only misplaced nodes are moved, because moving an element resets its focus and scrolling.
   let cursor = current.firstChild;
   for (const child of children) {
-    if (child !== cursor && child.contains(document.activeElement)) cursor = child;
+    if (child.parentNode === current && child.contains(document.activeElement)) cursor = /** @type {ChildNode} */ (child);
     if (child === cursor) cursor = child.nextSibling;
     else current.insertBefore(child, cursor);
   }
@@ -171,7 +232,7 @@ async function refresh(regions = all("[data-live]")) {
     if (!response.ok) return markStale(page.querySelector("#error p")?.textContent ?? UNREACHABLE);
     for (const region of regions) {
       const next = page.getElementById(region.getAttribute("id") ?? "");
-      if (next) morph(region, next);
+      if (next) update(region, next);
     }
     markCurrent();
   } catch {
@@ -224,18 +285,24 @@ async function post(form, button) {
     else showError(page.body.textContent ?? UNREACHABLE);
   } else if (button || started === generation) {
     generation += 1;
-    morph(part("main"), part("main", page));
+    update(part("main"), part("main", page));
     showNotice(...part("notice", page).childNodes);
     updateFields();
     markCurrent();
-    if (button) finishSubmit(response.redirected);
+    if (button) finishSubmit(button, response.redirected);
   }
   return false;
 }
 
-/** @param {boolean} succeeded */
-function finishSubmit(succeeded) {
-  for (const field of succeeded ? all("[data-clear]") : []) Object.assign(field, { value: "" });
+/**
+ * @param {HTMLElement} button
+ * @param {boolean} succeeded
+ */
+function finishSubmit(button, succeeded) {
+  for (const field of succeeded ? all("[data-clear]") : []) {
+    const wasUsed = field.dataset.clear?.split(" ").includes(button.getAttribute("value") ?? "");
+    if (wasUsed && !edited.has(field.getAttribute("name") ?? "")) Object.assign(field, { value: "" });
+  }
   (all("[aria-invalid], [data-problem]")[0] ?? all("#confirmation [autofocus]")[0])?.focus();
 }
 
@@ -251,6 +318,7 @@ function onSubmit(event) {
   generation += 1;
   clearTimeout(typingTimer);
   unsaved = null;
+  edited.clear();
   document.body.setAttribute("aria-busy", "true");
   part("busy").textContent = submitter.dataset.busy ?? "Working…";
   const busyTimer = setTimeout(() => (part("busy").hidden = false), BUSY_TIMEOUT_MS);
@@ -297,6 +365,7 @@ function onInput({ target }) {
     // The name of a secret must not become a password, nor a password appear as a name.
     Object.assign(target.nextElementSibling, { value: "" });
   }
+  edited.add(target.getAttribute("name") ?? "");
   updateFields();
   if (form.hasAttribute("data-filter")) {
     changeQuery(fieldsOf(form, null));
@@ -343,6 +412,22 @@ function updateFields() {
     const isOtherHidden = document.getElementById(`field:${name}`)?.hidden === true;
     field.hidden = isOtherHidden || !field.dataset.values?.split(" ").includes(value);
   }
+  for (const echo of all("[data-echo]")) {
+    const form = echo.closest("form");
+    const text = String((form && new FormData(form).get(echo.dataset.echo ?? "")) ?? "").trim();
+    echo.textContent = text ? (echo.dataset.ifSet ?? text) : (echo.dataset.ifEmpty ?? "");
+  }
+  for (const result of all("[data-outdated-by]")) {
+    result.hidden ||= result.dataset.outdatedBy?.split(" ").some((name) => edited.has(name)) === true;
+  }
+}
+
+/** @param {KeyboardEvent} event */
+function onKeyDown(event) {
+  const id = event.target instanceof HTMLElement ? event.target.dataset.enter : undefined;
+  if (!id || event.key !== "Enter" || event.isComposing) return;
+  event.preventDefault();
+  document.getElementById(id)?.click();
 }
 
 /** @param {HTMLElement} button */
@@ -386,6 +471,7 @@ document.documentElement.dataset.theme = localStorage.getItem("theme") ?? "";
 document.addEventListener("submit", onSubmit);
 document.addEventListener("input", onInput);
 document.addEventListener("click", onClick);
+document.addEventListener("keydown", onKeyDown);
 document.addEventListener("visibilitychange", () => refresh());
 addEventListener("pagehide", saveBeforeLeaving);
 // A page that the browser restores would show an old draft, or still be waiting for its form.

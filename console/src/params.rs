@@ -1,5 +1,8 @@
 //! The parameters of a request: its path segments, form fields and query string.
 
+/// The query parameters that say which page is open, as opposed to those that prefill its form.
+const PAGE_PARAMETERS: [&str; 7] = ["task", "rule", "draft", "side", "search", "sort", "page"];
+
 /// Name and value pairs in the order in which they were sent. A name may repeat.
 #[derive(Clone, Default)]
 pub(crate) struct Params(Vec<(String, String)>);
@@ -8,6 +11,14 @@ impl Params {
     /// Adds the pairs of a query string or a form body.
     pub(crate) fn add_encoded(&mut self, encoded: &[u8]) {
         self.0.extend(form_urlencoded::parse(encoded).into_owned());
+    }
+
+    /// Adds the pairs of a query string. A form is posted to its page's address, so a post omits
+    /// the pairs that have prefilled the form: the user may have changed or cleared those fields.
+    pub(crate) fn add_query(&mut self, query: &str, is_post: bool) {
+        let pairs = form_urlencoded::parse(query.as_bytes()).into_owned();
+        self.0
+            .extend(pairs.filter(|(name, _)| !is_post || PAGE_PARAMETERS.contains(&name.as_str())));
     }
 
     pub(crate) fn add(&mut self, name: &str, value: &str) {
@@ -60,4 +71,18 @@ impl Params {
 /// Escapes the value of a query parameter.
 pub(crate) fn encode(value: &str) -> String {
     form_urlencoded::byte_serialize(value.as_bytes()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_adds_no_field_to_a_posted_form() {
+        let mut params = Params::default();
+        params.add_encoded(b"table=chosen");
+        params.add_query("table=prefilled&reverse=on&page=2", true);
+        assert_eq!(params.all("table"), ["chosen"]);
+        assert!(!params.has("reverse") && params.has("page"));
+    }
 }

@@ -183,7 +183,7 @@ async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
         return cx.render_error(&failure.remedy("send it again with less text"));
     };
     cx.params.add_encoded(&body);
-    cx.params.add_encoded(cx.uri.query().unwrap_or_default().as_bytes());
+    cx.params.add_query(cx.uri.query().unwrap_or_default(), cx.is_post);
 
     let cx = Arc::new(cx);
     handler(Arc::clone(&cx)).await.unwrap_or_else(|failure| cx.render_error(&failure))

@@ -3,6 +3,7 @@
 mod access;
 mod copy_views;
 mod cutover;
+mod forms;
 mod import;
 mod operations;
 mod pages;

@@ -2,12 +2,17 @@
 //!
 //! Its state is a [`WizardDraft`] in the session. Every button submits the current step, which is
 //! saved whether or not it is valid, and then redirects. Only Next requires a valid step.
+//!
+//! A form names its fields by the positions of rules and masks. Those positions hold for as long as
+//! its page is open: the page's own edits move nothing, and a page is refused once another has
+//! changed what it shows.
 
 mod columns;
 mod connections;
 mod coverage;
 mod draft;
 mod mapping;
+mod masks;
 mod objects;
 mod options;
 mod precheck;
@@ -44,13 +49,17 @@ struct WizardFrame<'a> {
     /// The problems of this step, once the user has tried to continue from it.
     problems: Vec<DocumentProblem>,
     yaml: String,
+    digest: String,
+    /// Identifies this rendering of the page in the forms that it sends.
+    view: String,
 }
 
 impl<'a> WizardFrame<'a> {
     fn new(cx: &'a RequestContext, draft: &'a WizardDraft, step: WizardStep) -> Self {
         let problems =
             if draft.validated.contains(&step) { draft.problems(step) } else { Vec::new() };
-        Self { cx, draft, step, problems, yaml: draft.shown(&draft.document).yaml() }
+        let yaml = draft.shown(&draft.document).yaml();
+        Self { cx, draft, step, problems, yaml, digest: draft.digest(step), view: random_id() }
     }
 
     fn render(&self, step: &impl Template) -> PageResult {
@@ -135,18 +144,29 @@ pub(crate) async fn step(cx: Arc<RequestContext>) -> PageResult {
             WizardStep::Precheck => precheck::show(&cx, draft),
         };
     }
+
+    draft.check_current(step, &cx.params)?;
     // A step returns a path if the pressed button leads to a page other than that of `go`.
     let other_page = match step {
-        WizardStep::Connections => connections::submit(&cx, draft).await?,
-        WizardStep::Objects => objects::submit(&cx, draft).await,
-        WizardStep::Mapping => mapping::submit(&cx, draft)?,
-        WizardStep::Options => options::submit(&cx, draft),
+        WizardStep::Connections => connections::submit(&cx, draft).await,
+        WizardStep::Objects => Ok(objects::submit(&cx, draft).await),
+        WizardStep::Mapping => mapping::submit(&cx, draft),
+        WizardStep::Options => Ok(options::submit(&cx, draft)),
         WizardStep::Precheck => match precheck::confirmation(&cx, draft) {
             Some(page) => return page,
-            None => precheck::submit(&cx, draft).await?,
+            None => precheck::submit(&cx, draft).await,
         },
     };
-    redirect(&other_page.unwrap_or_else(|| destination(&cx, draft, step)))
+    // A step that fails may have saved its fields first.
+    draft.record_submission(step, &cx.params);
+
+    let path = other_page?.unwrap_or_else(|| destination(&cx, draft, step));
+    if let Some(rule) = cx.path.number("rule")
+        && path != cx.uri.path()
+    {
+        draft.masks.close(rule);
+    }
+    redirect(&path)
 }
 
 /// Returns the path to which the parameter `go` leads: `next`, a step's name, or the same page.

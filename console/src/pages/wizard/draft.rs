@@ -12,11 +12,13 @@ use tidewire_shared::documents::key_path::is_within;
 use tidewire_shared::status::precheck::PrecheckReport;
 
 use super::columns::ColumnList;
+use super::masks::MaskSlots;
 use super::selection::SelectionKeys;
 use crate::context::RequestContext;
-use crate::document::{EditableDocument, digest, problem, shortened};
+use crate::document::{EditableDocument, check_digest, digest, problem, shortened};
 use crate::format::FormatText;
 use crate::pages::connections::TestResult;
+use crate::params::Params;
 
 /// The source or the target of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,6 +135,9 @@ pub(crate) struct WizardDraft {
     /// The pages of the available and the selected objects.
     pub(super) pages: [Option<usize>; 2],
     pub(super) columns: Option<ColumnList>,
+    pub(super) masks: MaskSlots,
+    /// For each step, the view that last submitted it, and the step's digest afterwards.
+    submissions: BTreeMap<WizardStep, (String, String)>,
     /// The keys that the task no longer lets users change.
     pub(super) immutable: Vec<String>,
     pub(super) waive: pb::Waive,
@@ -166,6 +171,8 @@ impl WizardDraft {
             search: String::new(),
             pages: [None; 2],
             columns: None,
+            masks: MaskSlots::default(),
+            submissions: BTreeMap::new(),
             immutable: Vec::new(),
             waive: pb::Waive::default(),
             precheck: None,
@@ -195,9 +202,42 @@ impl WizardDraft {
         if self.is_copy() { "topic" } else { "table" }
     }
 
-    /// Returns a digest of the entries of every rule.
-    pub(super) fn layout(&self) -> String {
-        digest(SelectionKeys::of(&self.document).entries(&self.document))
+    /// Returns a digest of the settings that a step's form overwrites or applies.
+    pub(super) fn digest(&self, step: WizardStep) -> String {
+        let rules = SelectionKeys::of(&self.document).rules;
+        let creation = "target.createTopics";
+        match step {
+            // Its buttons name their tables or topics, and change no others.
+            WizardStep::Objects => String::new(),
+            WizardStep::Mapping => {
+                digest((self.document.get(rules), self.document.get(creation), &self.masks))
+            }
+            WizardStep::Connections | WizardStep::Options => {
+                let mut others = self.document.clone();
+                others.remove(rules);
+                others.remove(creation);
+                digest(others)
+            }
+            WizardStep::Precheck => digest(&self.document),
+        }
+    }
+
+    /// Refuses a form if another page has changed its settings since they were shown. The form's
+    /// own autosaves do not count, because the browser drops their responses while the user types.
+    pub(super) fn check_current(
+        &self,
+        step: WizardStep,
+        params: &Params,
+    ) -> Result<(), CommandError> {
+        let current = self.digest(step);
+        match self.submissions.get(&step) {
+            Some((view, after)) if view == params.get("view") && *after == current => Ok(()),
+            _ => check_digest(params, &current),
+        }
+    }
+
+    pub(super) fn record_submission(&mut self, step: WizardStep, params: &Params) {
+        self.submissions.insert(step, (params.get("view").to_owned(), self.digest(step)));
     }
 
     /// Returns the problems of one step. The last step has the problems of all steps.

@@ -1,19 +1,17 @@
 //! The third step: the target topic of each rule. A rule's other settings are on a separate page.
 
 use askama::Template;
-use serde_json::Value;
 use tidewire_client::CommandError;
 use tidewire_document::DocumentProblem;
 use tidewire_shared::documents::key_path::is_within;
 
 use super::columns::{self, ColumnOption};
+use super::masks;
 use super::selection::{SelectionKeys, is_pattern};
 use super::{TaskSide, WizardDraft, WizardFrame, WizardStep};
 use crate::context::{PageResult, RequestContext};
-use crate::document::{EditableDocument, check_digest};
 use crate::form::{self, FieldGroup, FormControl, FormField, FormView, field, group};
 use crate::format::FormatNumber;
-use crate::params::Params;
 
 /// The ID of the `datalist` with the target's topics.
 const TOPICS: &str = "topics";
@@ -46,7 +44,6 @@ struct RulePage<'a> {
     entries: Vec<String>,
     form: FormView,
     columns: Vec<ColumnOption>,
-    masks: usize,
     topics: Vec<&'a str>,
 }
 
@@ -111,7 +108,7 @@ fn rule_fields(
         ],
     ));
 
-    let masks = draft.document.list(&format!("{path}.masks")).len();
+    let masks = draft.masks.count(&draft.document, rule);
     groups.extend((0..masks).map(|mask| group("Mask", mask_fields(&path, mask))));
     groups.push(group("New mask", mask_fields(&path, masks)));
 
@@ -144,39 +141,6 @@ fn mask_fields(rule: &str, mask: usize) -> [FormField; 5] {
     ]
 }
 
-/// Removes the masks of a rule whose fields are all empty, and a hash without a salt.
-fn remove_empty_masks(document: &mut EditableDocument, rule: usize) {
-    let path = format!("{}.masks", SelectionKeys::of(document).path(rule));
-    let mut masks = document.list(&path).to_vec();
-    for mask in masks.iter_mut().filter_map(Value::as_object_mut) {
-        mask.retain(|key, value| key != "hash" || !value["salt"].is_null());
-    }
-    let keys = ["columns", "matching", "replace", "truncate", "hash"];
-    masks.retain(|mask| keys.iter().any(|key| is_set(&mask[key])));
-    if masks.is_empty() { document.remove(&path) } else { document.set(&path, masks) }
-}
-
-fn is_set(setting: &Value) -> bool {
-    !setting.is_null() && setting != ""
-}
-
-/// Whether `group` is a mask whose submitted fields are empty, and which did not exist when the
-/// page was rendered. Applying the group could erase a mask that another browser tab has added
-/// since.
-fn is_unseen_mask(group: &FieldGroup, params: &Params) -> bool {
-    let shown = params.number("masks").unwrap_or_default();
-    group.fields.iter().all(|field| {
-        mask_index(field).is_some_and(|index| index >= shown) && params.get(&field.path).is_empty()
-    })
-}
-
-/// Returns the index of the mask that a field belongs to.
-fn mask_index(field: &FormField) -> Option<usize> {
-    let (_, rest) = field.path.split_once(".masks[")?;
-    let (index, _) = rest.split_once(']')?;
-    index.parse().ok()
-}
-
 /// Returns the rule in the path, if there is one, and its entries.
 fn rule_in_path(
     cx: &RequestContext,
@@ -207,9 +171,10 @@ pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageRe
         let mut wizard = WizardFrame::new(cx, draft, WizardStep::Mapping);
         wizard.problems.retain(|problem| is_on_page(cx, problem));
         let groups = rule_fields(draft, rule, &entries, !columns.is_empty());
-        let form = FormView::new(groups, &draft.document, &cx.params, &wizard.problems);
-        let masks = draft.document.list(&format!("objects[{rule}].masks")).len();
-        return wizard.render(&RulePage { wizard: &wizard, entries, form, columns, masks, topics });
+        let shown = draft.masks.spread(&draft.document, rule);
+        masks::locate_problems(&shown, rule, &mut wizard.problems);
+        let form = FormView::new(groups, &shown, &cx.params, &wizard.problems);
+        return wizard.render(&RulePage { wizard: &wizard, entries, form, columns, topics });
     }
 
     let wizard = &WizardFrame::new(cx, draft, WizardStep::Mapping);
@@ -255,18 +220,16 @@ pub(super) fn submit(
     cx: &RequestContext,
     draft: &mut WizardDraft,
 ) -> Result<Option<String>, CommandError> {
-    // Rules are addressed by position, which another tab or the browser's Back button can outdate.
-    check_digest(&cx.params, &draft.layout())?;
     if let Some((rule, entries)) = rule_in_path(cx, draft)? {
         let lists_columns = cx.params.has("column");
         if lists_columns {
             let includes = draft.columns.as_ref().is_some_and(|list| list.includes);
             columns::apply(&mut draft.document, rule, includes, &cx.params);
         }
-        let mut groups = rule_fields(draft, rule, &entries, lists_columns);
-        groups.retain(|group| !is_unseen_mask(group, &cx.params));
-        form::apply(&groups, &mut draft.document, &cx.params);
-        remove_empty_masks(&mut draft.document, rule);
+        let groups = rule_fields(draft, rule, &entries, lists_columns);
+        let mut shown = draft.masks.spread(&draft.document, rule);
+        form::apply(&groups, &mut shown, &cx.params);
+        draft.document = draft.masks.collect(shown, rule);
         return Ok(None);
     }
     let count = draft.document.list(SelectionKeys::of(&draft.document).rules).len();
@@ -290,6 +253,7 @@ fn rule_path(cx: &RequestContext, rule: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::document::EditableDocument;
     use crate::form::tests::assert_hints;
     use crate::pages::wizard::KINDS;
 

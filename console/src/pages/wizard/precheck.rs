@@ -94,7 +94,7 @@ pub(super) fn confirmation(cx: &RequestContext, draft: &WizardDraft) -> Option<P
     }
     let confirmation = confirmation.with_question("Make hidden data visible?");
     let effects = std::iter::once(item.message.as_str()).chain(item.found.lines());
-    Some(confirmation.repeating(["apply"]).with_field("checked", checked_at).ask(effects))
+    Some(confirmation.repeating(["apply", "digest"]).with_field("checked", checked_at).ask(effects))
 }
 
 pub(super) async fn submit(
