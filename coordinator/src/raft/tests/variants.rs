@@ -71,7 +71,7 @@ fn variants_of_stored_enums_are_only_appended() {
         connection::{Endpoint},
         spec::{
             AtLimit, BadCopyRecord, BadRecord, BinaryMode, CatchUpMode, Compression, DecimalMode, Delivery, ExistingData,
-            Flavor, FormatKind, HeartbeatMode, HstoreMode, IntervalMode, KafkaStart, KeyChange, LsnMode,
+            FilterOn, Flavor, FormatKind, HeartbeatMode, HstoreMode, IntervalMode, KafkaStart, KeyChange, LsnMode,
             Managed, NamePattern, OnSlotLoss, PartitionPolicy, ReadFrom, RecordKey, SaslMechanism, SecurityProtocol,
             Shards, SlotFailover, SnapshotMarker, SnapshotMethod, SnapshotMode, StartAt, TimeMode, TimestampUnit,
             TlsMode, TopicChange, UnchangedValues

@@ -119,3 +119,13 @@ fn snapshot_and_health_keys_are_stored_and_gated_only_if_set() {
         assert_eq!(has_new_key, expected.is_some(), "{stored}");
     }
 }
+
+#[test]
+fn filter_on_is_stored_and_gated_only_for_the_server() {
+    for (place, expected) in [("node", None), ("server", Some(Feature::FILTER_ON))] {
+        let source = format!("source:\n  filterOn: {place}\n");
+        let spec = parse_task(&PLAIN.replace("source:\n", &source));
+        assert_eq!(spec.newest_feature(), expected, "{place}");
+        assert_eq!(json!(spec).to_string().contains("filterOn"), expected.is_some(), "{place}");
+    }
+}

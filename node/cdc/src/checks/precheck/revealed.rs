@@ -136,7 +136,7 @@ impl RuleEdit<'_> {
     }
 
     /// Describes the exclusions that a remaining pattern has lost, and that match no listed table.
-    /// Such an exclusion still hides a table that has been renamed, or that cannot be published yet.
+    /// Such an exclusion still hides a renamed table, and one that cannot be published yet.
     fn removed_exclusions(&self) -> Result<Vec<String>, MatchError> {
         let mut lines = Vec::new();
         for old in self.before {
