@@ -196,7 +196,7 @@ fn secure_cluster_is_neither_restored_nor_restarted_without_its_certificate() ->
 
     let key = "--name c1 --secret-key-file data/secret.key";
     let restore = format!("cluster restore backup {key} --data-dir");
-    cluster.process_exits(&format!("{restore} restored"), 0, &["will refuse to start"]);
+    cluster.process_exits(&format!("{restore} restored"), 0, &["no certificate"]);
     cluster.process_exits(&format!("{restore} kept --keep-tokens"), 0, &[]);
     let hash = cluster.flag("c1", "--admin-token-hash")?;
     let new = format!("new --bootstrap --admin-token-hash {hash}");
