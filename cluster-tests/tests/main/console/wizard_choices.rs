@@ -238,7 +238,7 @@ fn every_choice_of_the_postgres_wizard_leads_to_a_running_task() -> Result<()> {
              source.readFrom=standby format.decimal=double"),
         route("", &["Add all", "Remove all", "Refresh", "Add public.orders", "Next"], &registering),
         route("", &["Add public.orders", "Next"], &registered),
-        route("", &["Add all", "Next"], "format.type=dts_avro"),
+        route("", &["Add all", "Next"], "format.type=dts_avro source.filterOn=server"),
     ];
 
     let source = postgres_connection(&pair.address());
