@@ -107,6 +107,12 @@ pub enum Invariant {
     /// `task topics` and `task groups` of a copy agree with the reader.
     #[strum(to_string = "22: the lists of topics and groups are true")]
     TrueViews,
+    /// No statement of the application fails because of the task's filters.
+    #[strum(to_string = "23: no filter fails a statement")]
+    Unnoticed,
+    /// An edit that masks a column which no table has is refused.
+    #[strum(to_string = "24: a misspelt mask is refused")]
+    MisspeltMask,
 }
 
 /// A broken invariant.

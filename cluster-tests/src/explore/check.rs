@@ -19,8 +19,8 @@ use crate::items;
 /// How long before its record a repair may have decided on a delete.
 const DECISION_MS: i64 = 3_000;
 /// The warnings that excuse no difference. The fold keeps the earlier value of an omitted column.
-const HARMLESS_CAUSES: [&str; 5] =
-    ["value_omitted", "column_copied", "topic_expires", "column_exposed", "changelog_broken"];
+const HARMLESS_CAUSES: [&str; 4] =
+    ["value_omitted", "topic_expires", "column_exposed", "changelog_broken"];
 
 /// Where each ID has been.
 #[derive(Debug, Default)]

@@ -81,6 +81,8 @@ const CHOICES: &[Choice] = &[
             "objects.0.masks: [{columns: [card], replace: '*'}]",
             "objects.0.masks: [{columns: [card], replace: '*', keepNull: true}]",
             "objects.0.masks: [{columns: [card], truncate: 2}]",
+            "objects.0.masks: [{columns: [card], hash: {salt: {secret: salt}}}]",
+            "objects.0.masks: [{columns: [card], hash: {salt: {secret: salt}}}]",
             r"objects.0.masks: [{matching: ['public\.p_1\.card'], replace: '*'}]",
             r"objects.0.masks: [{matching: ['.*\.card'],
               hash: {salt: {value: s}, algorithm: sha1, javaSerialization: true}}]",
@@ -218,7 +220,7 @@ const SHADOWED_RULE: &str =
 /// The entries for the schema `vault`. `$kept` and `$rest` stand for their places in the document.
 const VAULT: &str =
     "$kept.tables: ['vault.kept_*'] & $kept.topic: '$run-vault.{database}.{table}' &
-    $rest: {tables: ['vault.*'], exclude: ['vault.secret_*', 'vault.tmp_*'],
+    $rest: {tables: ['vault.*', 'team_*.*'], exclude: ['vault.secret_*', 'vault.tmp_*', 'team_hr*.*'],
             topic: '$run-vault.{database}.{table}'}";
 
 /// The restrictions of the first of those entries.

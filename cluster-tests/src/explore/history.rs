@@ -95,6 +95,8 @@ const DDL: &[&str] = &[
      $afterwards",
     "CREATE TYPE e$n AS (x int); ALTER TABLE $t ADD c$n e$n & UPDATE $t SET c$n = '(1)' &
      $afterwards",
+    "$copy_column & $insert",
+    "$copy_column & $swap_column & UPDATE $t SET n = $n WHERE $rows",
     "CALL other.rekey('$t', 'code')",
     "CALL other.rekey('$t', 'id')",
     "ALTER TABLE $t REPLICA IDENTITY FULL",
@@ -115,6 +117,12 @@ const DDL: &[&str] = &[
     "TRUNCATE $leaf",
     "DROP TABLE $leaf",
 ];
+/// `$h` is a column that documents hide.
+const COPY_COLUMN: &str = "ALTER TABLE $t ADD $h_new text & UPDATE $t SET $h_new = $h::text";
+const COLUMN_SWAPS: &[&str] = &[
+    "ALTER TABLE $t DROP $h; ALTER TABLE $t RENAME $h_new TO $h",
+    "ALTER TABLE $t DROP $h & ALTER TABLE $t RENAME $h_new TO $h",
+];
 const AFTER_NEW_TYPE: &[&str] = &[
     "DROP TYPE e$n CASCADE",
     "ALTER TYPE e$n RENAME VALUE 'x' TO 'y'",
@@ -133,6 +141,12 @@ const RULE_EDITS: &[&str] = &[
     "objects.0.where: 'id > 0'",
     "objects.0.rename: {columns: {n: total}}",
 ];
+pub(super) const MISSPELT_COLUMN: &str = "nnote";
+/// The edits that add a mask to one with a stored salt.
+const MASK_EDITS: &[&str] = &[
+    "objects.0.masks: [{columns: [card], hash: {salt: {secret: salt}}}, {columns: [note], replace: '*'}]",
+    "objects.0.masks: [{columns: [card], hash: {salt: {secret: salt}}}, {columns: [nnote], replace: '*'}]",
+];
 const COLUMNS: &[&str] = &["card", "secret", "note", "doc"];
 
 /// What can happen next, and its weight.
@@ -142,6 +156,8 @@ const ACTIONS: &[(Action, u32)] = &[
     (Action::Ddl, 30),
     (Action::VaultDdl, 14),
     (Action::Replacement, 3),
+    (Action::Rebuild, 4),
+    (Action::SchemaRename, 2),
     (Action::Step(Verb::Begin), 3),
     (Action::Step(Verb::Commit), 4),
     (Action::Step(Verb::Pause), 5),
@@ -170,6 +186,8 @@ enum Action {
     Ddl,
     VaultDdl,
     Replacement,
+    Rebuild,
+    SchemaRename,
     Reloads,
     Step(Verb),
 }
@@ -335,16 +353,20 @@ impl History {
                 let ddl = self.choose(DDL);
                 self.sql(ddl, &table);
             }
-            Action::VaultDdl | Action::Replacement if !self.settings.has_vault() => {}
+            Action::VaultDdl | Action::Replacement | Action::Rebuild | Action::SchemaRename
+                if !self.settings.has_vault() => {}
             Action::VaultDdl => self.change_vault(&table),
             Action::Replacement => self.replace_table(),
+            Action::Rebuild => self.rebuild_table(),
+            Action::SchemaRename => self.rename_schema(),
             Action::Reloads => {
                 self.sql("TRUNCATE $t; $insert & $insert; TRUNCATE $t, $u; $insert", &table)
             }
             Action::Step(Verb::Apply) => {
                 // Another list of masks would reveal the values of the first.
                 let edits = &RULE_EDITS[usize::from(self.settings.masks("card"))..];
-                let edit = self.choose(edits);
+                let adds_mask = self.settings.has_stored_salt() && self.random.random_ratio(2, 3);
+                let edit = self.choose(if adds_mask { MASK_EDITS } else { edits });
                 self.script.push(Verb::Apply, Some(self.side), edit);
             }
             Action::Step(Verb::Begin) => {
@@ -406,6 +428,8 @@ impl History {
         let far = first as usize + 9000 + self.script.steps.len() * 2;
         let is_changelog = self.settings.has_changelogs() && self.random.random_ratio(3, 4);
         let values = [
+            ("$copy_column", COPY_COLUMN.to_owned()),
+            ("$swap_column", self.choose(COLUMN_SWAPS).to_owned()),
             ("$create", if is_changelog { CHANGELOG } else { self.choose(DEFINITIONS) }.to_owned()),
             ("$key", self.choose(CHANGELOG_KEYS).to_owned()),
             ("$afterwards", self.choose(AFTER_NEW_TYPE).to_owned()),
@@ -423,6 +447,7 @@ impl History {
             ("$far2", (far + 2).to_string()),
             ("$lo", low.to_string()),
             ("$hi", (low + 30).to_string()),
+            ("$h", self.choose(&["card", "secret"]).to_owned()),
             ("$t", table.to_owned()),
             ("$u", self.table()),
             ("$p", partitioned),

@@ -2,6 +2,8 @@
 //!
 //! A table keeps the restrictions under which the task has certainly seen it, whatever its name
 //! becomes. It loses them only by taking the name of a table that the task may have delivered.
+//! A table `_NAME_new` begins with the restrictions of `NAME`, and a column `NAME_new` is hidden
+//! with `NAME`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -71,6 +73,8 @@ struct FollowedTable {
     /// Whether an entry selects its present name.
     has_entry: bool,
     was_excluded: bool,
+    /// Whether it was created as the copy of another table.
+    is_copy: bool,
     /// Whether it took a name under which the task had reported a streaming table.
     is_replacement: bool,
     visible_ids: BTreeSet<String>,
@@ -130,7 +134,15 @@ impl Restrictions {
 
     fn follow(&mut self, relation: Relation) {
         let oid = relation.oid;
-        let table = self.tables.entry(oid).or_insert_with(|| FollowedTable::new(relation.clone()));
+        let original = self.original_of(&relation.name).map(|table| table.restriction.clone());
+        let table = self.tables.entry(oid).or_insert_with(|| {
+            let mut table = FollowedTable::new(relation.clone());
+            if let Some(restriction) = original {
+                table.is_copy = true;
+                table.keep(&restriction);
+            }
+            table
+        });
         let is_renamed = table.relation.name != relation.name;
         if is_renamed || table.relation.root != relation.root {
             table.placed_at = Instant::now();
@@ -150,6 +162,11 @@ impl Restrictions {
                 }
             }
         }
+    }
+
+    fn original_of(&self, name: &str) -> Option<&FollowedTable> {
+        let (schema, table) = name.split_once("._")?;
+        self.named(&format!("{schema}.{}", table.strip_suffix("_new")?))
     }
 
     /// Determines a table's restriction. That of its root must be up to date.
@@ -175,7 +192,8 @@ impl Restrictions {
         let kept_columns =
             table.kept.column_numbers.iter().filter_map(|number| columns.get(number));
         let mut restriction = Restriction {
-            is_excluded: table.kept.is_excluded,
+            // Each of these schemas had an excluded name when the task started.
+            is_excluded: table.kept.is_excluded || name.starts_with("team_"),
             filters: table.kept.filters.clone(),
             columns: kept_columns.cloned().collect(),
         };
@@ -200,13 +218,7 @@ impl Restrictions {
     /// see them.
     pub(super) fn confirm(&mut self, status: &Value, time: Duration) {
         for table in self.tables.values_mut().filter(|table| table.placed_at.elapsed() >= time) {
-            let Restriction { is_excluded, filters, columns } = &table.restriction;
-            let hidden = table.relation.columns.iter().filter(|(_, name)| columns.contains(*name));
-            table.kept = KeptRestriction {
-                is_excluded: *is_excluded,
-                filters: filters.clone(),
-                column_numbers: hidden.map(|(number, _)| *number).collect(),
-            };
+            table.keep(&table.restriction.clone());
         }
         let streaming = items(&status["tables"])
             .filter(|table| table["state"] == "streaming" && table["error"].is_null());
@@ -225,11 +237,11 @@ impl Restrictions {
         self.named(name).is_some_and(|table| table.was_excluded && !table.is_replacement)
     }
 
-    /// Returns the rows to deliver, if a formerly excluded table has taken this name from a
-    /// delivered table.
+    /// Returns the rows to deliver, if a formerly excluded table or a copy has taken this name from
+    /// a delivered table.
     pub(super) fn rows_of_replacement(&self, name: &str) -> Option<&BTreeSet<String>> {
-        let table = self.named(name).filter(|table| table.was_excluded && table.is_replacement)?;
-        Some(&table.visible_ids)
+        let table = self.named(name).filter(|table| table.is_replacement)?;
+        (table.was_excluded || table.is_copy).then_some(&table.visible_ids)
     }
 
     fn named(&self, name: &str) -> Option<&FollowedTable> {
@@ -246,9 +258,20 @@ impl FollowedTable {
             restriction: Restriction::default(),
             has_entry: false,
             was_excluded: false,
+            is_copy: false,
             is_replacement: false,
             visible_ids: BTreeSet::new(),
         }
+    }
+
+    fn keep(&mut self, restriction: &Restriction) {
+        let Restriction { is_excluded, filters, columns } = restriction;
+        let hidden = self.relation.columns.iter().filter(|(_, name)| columns.contains(*name));
+        self.kept = KeptRestriction {
+            is_excluded: *is_excluded,
+            filters: filters.clone(),
+            column_numbers: hidden.map(|(number, _)| *number).collect(),
+        };
     }
 
     fn read_rows(&mut self, client: &mut Client, visibility: &mut Visibility) -> Result<()> {
@@ -284,8 +307,10 @@ impl FollowedTable {
             fields.collect::<Vec<_>>().join(", ")
         );
         for row in client.query(&query, &[])? {
-            let is_hidden = self.restriction.is_excluded
-                || self.restriction.columns.contains(row.get::<_, &str>(0));
+            let column: &str = row.get(0);
+            let original = column.strip_suffix("_new").unwrap_or(column);
+            let is_hidden =
+                self.restriction.is_excluded || self.restriction.columns.contains(original);
             *visibility.values.entry(row.get(1)).or_default() |= !is_hidden;
         }
         Ok(())
@@ -302,7 +327,7 @@ fn relations(client: &mut Client) -> Result<Vec<Relation>> {
            AND atttypid = ANY ('{text, text[], jsonb, bytea}'::regtype[]::oid[])
          LEFT JOIN pg_inherits ON inhrelid = c.oid
          LEFT JOIN pg_class root ON root.oid = inhparent
-         WHERE c.relnamespace::regnamespace::text IN ('public', 'vault', 'parked') AND c.relkind IN ('r', 'p')
+         WHERE c.relnamespace::regnamespace::text ~ '^(public|vault|parked|team_.*)$' AND c.relkind IN ('r', 'p')
          GROUP BY 1, 2, 3, 4, 5 ORDER BY 3 NULLS FIRST";
     let rows = client.query(query, &[])?;
     let relations = rows.iter().map(|row| Relation {

@@ -14,6 +14,7 @@ use tidewire_testbed::reader::Reader;
 use tidewire_testbed::wait;
 
 use super::check::Past;
+use super::history::MISSPELT_COLUMN;
 use super::script::{SIDES, Script, Side, Step, Verb};
 use super::servers::RunServers;
 use super::settings::Settings;
@@ -125,10 +126,14 @@ impl<'e> Run<'e> {
             Verb::Sql => {
                 // A savepoint needs a transaction block, and VACUUM must have none.
                 let begin = if argument.contains("SAVEPOINT") { "BEGIN;" } else { "" };
-                drop(task.client.batch_execute(&format!("{begin}{argument}")));
+                let result = task.client.batch_execute(&format!("{begin}{argument}"));
                 task.client.batch_execute("COMMIT")?;
+                source::check_statement(&self.settings, result)?;
             }
-            Verb::Begin => drop(task.second_session.batch_execute(&format!("BEGIN; {argument}"))),
+            Verb::Begin => {
+                let result = task.second_session.batch_execute(&format!("BEGIN; {argument}"));
+                source::check_statement(&self.settings, result)?;
+            }
             Verb::Commit => task.second_session.batch_execute("COMMIT")?,
             Verb::Start => self.launch(side)?,
             _ if !task.is_started => {}
@@ -170,6 +175,15 @@ impl<'e> Run<'e> {
         let used = "SELECT FROM pg_sequences WHERE last_value IS NOT NULL";
         let has_rows = !task.client.query(used, &[])?.is_empty();
         ensure!(!has_rows || self.settings.has_initial_snapshot(), "rows predate the task");
+        if self.settings.has_stored_salt() {
+            self.cluster.cli_ok(&[
+                "secret",
+                "set",
+                "salt",
+                "--file",
+                &self.cluster.file("pepper"),
+            ])?;
+        }
         let document = Document::cdc(&task.name, &task.address, &self.kafka.bootstrap());
         let file = self.cluster.document(document.with(self.settings.lines()))?;
         let flags = "--start --wait --override topic_collision --timeout 2m";
@@ -206,6 +220,9 @@ impl<'e> Run<'e> {
             "--timeout",
             "2m",
         ])?;
+        if output.code == 0 && line.contains(MISSPELT_COLUMN) {
+            return Err(Invariant::MisspeltMask.broken(output.stdout));
+        }
         if output.code == 0 {
             self.settings = edited;
         }

@@ -13,9 +13,6 @@ use super::source::Table;
 use super::{Invariant, topic};
 use crate::items;
 
-/// The warnings which say that a hidden value may have been delivered.
-const ALARMS: [&str; 2] = ["column_exposed", "column_copied"];
-
 /// Which rows the tasks must never deliver. Tables are identified by OID.
 #[derive(Debug, Default)]
 pub(super) struct Selection {
@@ -88,8 +85,7 @@ impl Run<'_> {
             let Some(table) = tables.find(|table| table["name"] == name) else {
                 return Err(Invariant::Replaced.broken(format!("{} lacks {name}", task.name)));
             };
-            let has_alarm = items(&table["drift"])
-                .any(|drift| ALARMS.iter().any(|cause| drift["cause"] == *cause));
+            let has_alarm = items(&table["drift"]).any(|drift| drift["cause"] == "column_exposed");
             if has_alarm || !table["error"].is_null() {
                 return Err(Invariant::Replaced.broken(table));
             }

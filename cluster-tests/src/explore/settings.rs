@@ -149,6 +149,14 @@ impl Settings {
         self.document["source"]["publication"].is_object()
     }
 
+    pub(super) fn filters_on_server(&self) -> bool {
+        self.document["source"]["filterOn"] == "server"
+    }
+
+    pub(super) fn has_stored_salt(&self) -> bool {
+        self.rule()["masks"][0]["hash"]["salt"]["secret"].is_string()
+    }
+
     pub(super) fn has_partition_by(&self) -> bool {
         self.rule()["partitionBy"].is_array()
     }
@@ -276,10 +284,12 @@ impl Settings {
     pub(super) fn field(&self, column: &str) -> Option<String> {
         let columns = &self.rule()["columns"];
         let has_list = columns["include"].is_array() || columns["includeMatching"].is_array();
+        // The copy of a hidden column is held back.
+        let original = column.strip_suffix("_new").unwrap_or(column);
         let is_hidden = (has_list && !INCLUDED.contains(&column))
             || column == "polar_sys_rowid_attr"
-            || (column == "secret" && columns.is_object())
-            || (column == "card" && self.masks("card"));
+            || (original == "secret" && columns.is_object())
+            || (original == "card" && self.masks("card"));
         let renamed = self.rule()["rename"]["columns"][column].as_str();
         (!is_hidden).then(|| renamed.unwrap_or(column).to_owned())
     }

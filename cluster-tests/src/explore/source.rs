@@ -6,6 +6,7 @@ use anyhow::Result;
 use postgres::{Client, SimpleQueryMessage};
 use tidewire_testbed::servers::postgres::imitation;
 
+use super::Invariant;
 use super::script::Side;
 use super::settings::Settings;
 
@@ -20,6 +21,7 @@ pub(super) fn prepare(client: &mut Client, side: Side) -> Result<()> {
     let first = first_id(side) + 1;
     Ok(client.batch_execute(&format!(
         "CREATE SCHEMA other; CREATE SCHEMA vault; CREATE SCHEMA parked;
+         CREATE SCHEMA team_hr1; CREATE SCHEMA team_hr2;
          CREATE SEQUENCE other.ids START {first};
          CREATE SEQUENCE other.codes START {first};
          CREATE SEQUENCE other.labels START {first};
@@ -58,6 +60,23 @@ pub(super) fn prepare(client: &mut Client, side: Side) -> Result<()> {
              (SELECT conname FROM pg_constraint WHERE conrelid = t AND contype = 'p'), key);
          END $$"
     ))?)
+}
+
+/// Fails if PostgreSQL has refused a statement because of a publication's row filter or column
+/// list, although the document does not ask for those. Other errors are part of a history.
+pub(super) fn check_statement(
+    settings: &Settings,
+    result: Result<(), postgres::Error>,
+) -> Result<()> {
+    let Some(error) = result.as_ref().err().and_then(postgres::Error::as_db_error) else {
+        return Ok(());
+    };
+    let detail = error.detail().unwrap_or_default().to_lowercase();
+    if detail.contains("publication") && detail.contains("column") && !settings.filters_on_server()
+    {
+        return Err(Invariant::Unnoticed.broken(error));
+    }
+    Ok(())
 }
 
 /// Gives the database PolarDB's snapshots, and later tables a row ID.

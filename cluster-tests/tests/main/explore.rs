@@ -123,6 +123,16 @@ fn ddl_reveals_nothing_and_no_topic_inherits_compaction() -> Result<()> {
     run_clean(&scripts.into_iter().map(str::parse).collect::<Result<Vec<_>>>()?)
 }
 
+#[test]
+fn migrations_reveal_nothing_and_no_filter_fails_them() -> Result<()> {
+    let scripts = [
+        include_str!("explore/rebuild.txt"),
+        include_str!("explore/rename-schema.txt"),
+        include_str!("explore/filter-and-salt.txt"),
+    ];
+    run_clean(&scripts.into_iter().map(str::parse).collect::<Result<Vec<_>>>()?)
+}
+
 fn run_clean(scripts: &[Script]) -> Result<()> {
     let explorer = &Explorer::start(binary()?);
     for scripts in scripts.chunks(4) {

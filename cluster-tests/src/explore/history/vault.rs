@@ -2,7 +2,7 @@
 //!
 //! In the schema `vault`, the tables `kept_*` have a filter, a column list or a mask, `secret_*`
 //! and `tmp_*` are excluded, and all others are delivered whole. No entry selects the schema
-//! `parked`.
+//! `parked`. The schemas `team_hr*` are excluded, and the other schemas `team_*` are not.
 
 use rand::Rng as _;
 
@@ -17,13 +17,23 @@ pub(in crate::explore) const REPLACED_TABLES: [&str; 2] = ["vault.summary", "vau
 const ORDINARY: [&str; 2] = ["kept", "secret"];
 const PARTITIONED: [&str; 2] = ["kept_log", "secret_log"];
 
-const CREATE: &str = "CREATE TABLE vault.$v ($columns, PRIMARY KEY (id))";
+// The column `kept` keeps a new table of the schema `public` from looking like a copy of these.
+const CREATE: &str = "CREATE TABLE vault.$v ($columns, kept int, PRIMARY KEY (id))";
 const CREATE_PARTITIONED: &str =
-    "CREATE TABLE vault.$v ($columns, PRIMARY KEY (id)) PARTITION BY RANGE (id);
+    "CREATE TABLE vault.$v ($columns, kept int, PRIMARY KEY (id)) PARTITION BY RANGE (id);
      CREATE TABLE vault.part_$v PARTITION OF vault.$v DEFAULT";
 const MARK: &str = "ALTER TABLE vault.$v ALTER card SET DEFAULT 'card-' || 'in-$v',
      ALTER secret SET DEFAULT 'secret-' || 'in-$v'";
 pub(super) const WRITE: &str = "CALL other.write_vault()";
+
+/// The reader takes a table `_NAME_new` for a copy of the table `NAME`.
+const COPY: &str = "CREATE TABLE vault._$v_new (LIKE vault.$v INCLUDING ALL) &
+     INSERT INTO vault._$v_new SELECT * FROM vault.$v";
+const SWAP: &str = "DROP TABLE vault.$v; ALTER TABLE vault._$v_new RENAME TO $v";
+const AFTER_COPY: &[&str] = &[SWAP, SWAP, SWAP, "DROP TABLE vault._$v_new", WRITE];
+
+const CREATE_IN_TEAM: &str = "CREATE TABLE $team.pay_$n (id int PRIMARY KEY, secret text);
+     INSERT INTO $team.pay_$n VALUES (nextval('other.ids'), 'secret-' || 'in-team')";
 
 const DDL: &[&str] = &[
     "ALTER TABLE vault.$v RENAME TO plain_$v",
@@ -41,6 +51,7 @@ const DDL: &[&str] = &[
     "ALTER TABLE $leaf SET SCHEMA vault & ALTER TABLE $p DETACH PARTITION vault.$leaf",
     "ALTER TABLE vault.$v $retype & UPDATE vault.$v SET n = $n",
     "ALTER TABLE vault.$v $retype & UPDATE vault.$v SET n = $n",
+    "ALTER TABLE vault.$v ADD $h_new text & UPDATE vault.$v SET $h_new = $h::text",
 ];
 
 impl History {
@@ -79,6 +90,29 @@ impl History {
              {WRITE} & DROP TABLE vault.{old}"
         );
         self.sql(&swap, "");
+    }
+
+    /// Fills a copy of a table under a name that no restriction matches, and usually swaps the two.
+    pub(super) fn rebuild_table(&mut self) {
+        let stem = self.choose(&ORDINARY);
+        let name =
+            if self.random.random_ratio(1, 3) { "kept_report".into() } else { self.name_of(stem) };
+        self.sql(&COPY.replace("$v", &name), "");
+        if self.random.random() {
+            self.step(Verb::Wait);
+            self.step(Verb::Wait);
+        }
+        let statements = self.choose(AFTER_COPY);
+        self.sql(&statements.replace("$v", &name), "");
+    }
+
+    /// Renames an excluded schema to a selected name, and creates a table in it before and after.
+    pub(super) fn rename_schema(&mut self) {
+        let number = self.random.random_range(1..=2);
+        let (before, after) = (format!("team_hr{number}"), format!("team_open{number}"));
+        self.sql(&CREATE_IN_TEAM.replace("$team", &before), "");
+        self.sql(&format!("ALTER SCHEMA {before} RENAME TO {after}"), "");
+        self.sql(&CREATE_IN_TEAM.replace("$team", &after), "");
     }
 
     /// No two databases use the same name.
