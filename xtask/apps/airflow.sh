@@ -8,6 +8,10 @@ packages() {
   pip_install . apache-airflow==2.10.5 psycopg2-binary==2.9.13
 }
 
+restrictions() {
+  restrict 'public\.dag_run' state 'id > 2' 'public\.log'
+}
+
 prepare() {
   # After migrating, the command fails on tables that the old schema lacks.
   airflow db migrate --to-version 2.1.4 || true

@@ -15,6 +15,10 @@ FROM unnest('{succeed,fail,wait}'::text[]) task, generate_series(1, 5) n;
 SQL
 }
 
+restrictions() {
+  restrict 'graphile_worker\.(_private_)?jobs(_legacy)?' last_error 'id > 2' 'graphile_worker\.(_private_)?known_crontabs'
+}
+
 prepare() {
   worker old --schema-only
   add_jobs

@@ -7,6 +7,10 @@ packages() {
     pandas==3.1.2 flask==3.1.3
 }
 
+restrictions() {
+  restrict 'public\.model_versions' description "name <> 'model2'" 'public\.params'
+}
+
 prepare() {
   python3 -c 'import mlflow_steps; mlflow_steps.create_schema("acf3f17fdcc7")'
   sql <<'SQL'

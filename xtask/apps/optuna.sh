@@ -16,6 +16,10 @@ trial() {
   study tell --trial-number "$1" --values "$3"
 }
 
+restrictions() {
+  restrict 'public\.trial_params' distribution_json 'param_id > 1' 'public\.version_info'
+}
+
 prepare() {
   PATH=$PACKAGES/old/bin:$PATH
   export PYTHONPATH=$PACKAGES/old

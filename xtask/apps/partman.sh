@@ -7,6 +7,10 @@ insert_days() {
   done
 }
 
+restrictions() {
+  restrict 'public\.keyed(_p.*)?' note 'id > 3' 'public\.keyless.*'
+}
+
 prepare() {
   superuser_sql <<'SQL'
 CREATE SCHEMA partman AUTHORIZATION app;

@@ -3,6 +3,10 @@
 
 transact() { pgbench --client 2 --transactions 100; }
 
+restrictions() {
+  restrict 'public\.pgbench_accounts' filler 'aid > 10' 'public\.pgbench_branches'
+}
+
 prepare() {
   pgbench --initialize --quiet
   transact

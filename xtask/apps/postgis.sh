@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # PostGIS and pgvector: their types, and dozens of tables that belong to an extension.
 
+restrictions() {
+  restrict 'public\.places' name 'id > 2' 'public\.visits'
+}
+
 prepare() {
   superuser_sql <<'SQL'
 CREATE EXTENSION postgis_topology CASCADE;
@@ -8,7 +12,9 @@ CREATE EXTENSION postgis_tiger_geocoder CASCADE;
 CREATE EXTENSION vector;
 SQL
   sql <<'SQL'
-CREATE TABLE places (id serial PRIMARY KEY, location geometry(Point, 4326), embedding vector(3));
+CREATE TABLE places (id serial PRIMARY KEY, location geometry(Point, 4326), embedding vector(3), name text DEFAULT 'home');
+CREATE TABLE visits (id serial PRIMARY KEY, visitor text);
+INSERT INTO visits (visitor) VALUES ('first');
 INSERT INTO places (location, embedding)
 SELECT st_point(n, n / 3.0, 4326), ARRAY[n, n / 4.0, -0.5] FROM generate_series(1, 20) n;
 SQL

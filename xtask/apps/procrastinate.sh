@@ -15,6 +15,10 @@ migrate() {
   done
 }
 
+restrictions() {
+  restrict 'public\.procrastinate_jobs' task_name 'id > 2' 'public\.procrastinate_events'
+}
+
 prepare() {
   migrate 00.00 00.20
   sql <<'SQL'

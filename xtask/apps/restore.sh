@@ -1,10 +1,16 @@
 #!/usr/bin/env bash
 # pg_dump and pg_restore: the database returns to a dump that contains the task's publications.
 
+restrictions() {
+  restrict 'public\.notes' body 'id > 5' 'public\.drafts'
+}
+
 prepare() {
   sql <<'SQL'
 CREATE TABLE notes (id serial PRIMARY KEY, body text);
 INSERT INTO notes (body) SELECT 'note ' || n FROM generate_series(1, 100) n;
+CREATE TABLE drafts (id serial PRIMARY KEY, title text);
+INSERT INTO drafts (title) VALUES ('first');
 SQL
 }
 

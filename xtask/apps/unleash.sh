@@ -11,6 +11,10 @@ migrate() {
     db-migrate up "$@" --migrations-dir "$PACKAGES/package/dist/migrations"
 }
 
+restrictions() {
+  restrict 'public\.users' email 'id > 1' 'public\.events'
+}
+
 prepare() {
   migrate 20231101000000
   sql <<'SQL'

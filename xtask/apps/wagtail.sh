@@ -6,6 +6,10 @@ packages() {
   pip_install . wagtail==8.1.1 django==5.2.20 django-allauth==65.23.4 'psycopg[binary]==3.3.11'
 }
 
+restrictions() {
+  restrict 'public\.auth_user' email 'id > 1' 'public\.django_session'
+}
+
 prepare() {
   django-admin migrate --skip-checks wagtailcore 0066
   sql <<'SQL'

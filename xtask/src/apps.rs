@@ -2,6 +2,7 @@
 
 mod application;
 mod compare;
+mod restrictions;
 mod task;
 
 use std::path::{Path, PathBuf};
@@ -13,11 +14,10 @@ use std::{fs, iter, thread};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use tidewire_testbed::scratch;
-use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
 
 use self::application::Application;
-use self::compare::Totals;
+use self::compare::{Comparer, Totals};
 use self::task::{Comparisons, Task};
 use crate::{cargo, downloads, logs, screen};
 
@@ -38,6 +38,9 @@ pub(crate) struct AppsArguments {
     /// Number of applications side by side
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=16))]
     jobs: u8,
+    /// Add the mask, the `where` and the exclusion of each script to its document
+    #[arg(long)]
+    restricted: bool,
 }
 
 pub(crate) fn run(arguments: &AppsArguments) -> Result<ExitCode> {
@@ -46,7 +49,8 @@ pub(crate) fn run(arguments: &AppsArguments) -> Result<ExitCode> {
     let binary = cargo::build_binary(cargo::Profile::Debug)?;
     let logs = logs::create("apps")?;
     scratch::keep_logs_in(&logs);
-    let runner = Runner { kafka: Kafka::start(KafkaOptions::default())?, binary, logs };
+    let kafka = Kafka::start(KafkaOptions::default())?;
+    let runner = Runner { kafka, binary, logs, is_restricted: arguments.restricted };
 
     let started = AtomicUsize::new(0);
     let next = || names.get(started.fetch_add(1, Ordering::Relaxed));
@@ -68,6 +72,7 @@ struct Runner {
     kafka: Kafka,
     binary: PathBuf,
     logs: PathBuf,
+    is_restricted: bool,
 }
 
 impl Runner {
@@ -93,33 +98,35 @@ impl Runner {
         let application = Application::install(name, &database, postgres.programs(), directory)?;
         application.step("prepare")?;
 
-        let task = Task::start(&self.binary, &database, &self.kafka, directory)?;
-        self.settle(&task, &database).context("before the upgrade")?;
+        let restrictions = self.is_restricted.then(|| application.restrictions()).transpose()?;
+        let restrictions = restrictions.as_ref();
+        let task = Task::start(&self.binary, &database, &self.kafka, restrictions, directory)?;
+        let comparer = || Comparer::new(&database, &self.kafka, restrictions);
+        settle(&task, comparer()?).context("before the upgrade")?;
 
         application.step("upgrade")?;
         let upgraded_at = jiff::Timestamp::now();
         thread::sleep(DDL_DETECTION);
-        let totals = self.settle(&task, &database).context("after the upgrade")?;
+        let totals = settle(&task, comparer()?).context("after the upgrade")?;
         Ok((totals, wait_for_comparisons(&task, upgraded_at)?))
     }
+}
 
-    /// Waits until the topics equal the tables and the task is healthy.
-    fn settle(&self, task: &Task, database: &PostgresAddress) -> Result<Totals> {
-        let mut comparer = compare::Comparer::new(database, &self.kafka)?;
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        loop {
-            let status = task.status()?;
-            let is_last = status.has_failed() || Instant::now() > deadline;
-            if status.is_settled() || is_last {
-                match comparer.compare() {
-                    Ok(totals) if status.is_settled() => return Ok(totals),
-                    Ok(totals) => bail!("{totals}, but {status}"),
-                    Err(error) if is_last => bail!("{status}\n{error:#}"),
-                    Err(_) => {}
-                }
+/// Waits until the topics equal the tables and the task is healthy.
+fn settle(task: &Task, mut comparer: Comparer<'_>) -> Result<Totals> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    loop {
+        let status = task.status()?;
+        let is_last = status.has_failed() || Instant::now() > deadline;
+        if status.is_settled() || is_last {
+            match comparer.compare() {
+                Ok(totals) if status.is_settled() => return Ok(totals),
+                Ok(totals) => bail!("{totals}, but {status}"),
+                Err(error) if is_last => bail!("{status}\n{error:#}"),
+                Err(_) => {}
             }
-            thread::sleep(POLL_INTERVAL);
         }
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -2,17 +2,23 @@
 SET TimeZone = UTC;
 SET jit = off;
 
+-- At most one row, if the document has restrictions. The tables are given by regular expressions.
+CREATE TEMPORARY TABLE restrictions (tables text, masked_column text, condition text, excluded_tables text);
+
 -- Every table, its key, and whether it must have a topic. The rows of partitions and of
 -- TimescaleDB's chunks belong in the topic of their parent.
 CREATE TEMPORARY VIEW tables AS
-SELECT c.oid, nspname || '.' || relname AS name, key,
+SELECT c.oid, name, key, masked_column, condition,
        key IS NOT NULL AND relpersistence = 'p' AND NOT relispartition
          AND nspname <> '_timescaledb_internal'
+         AND NOT EXISTS (SELECT FROM restrictions WHERE name ~ ('^(' || excluded_tables || ')$'))
          AND NOT EXISTS (SELECT FROM pg_depend
                          WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')
          AS is_expected
 FROM pg_class c
 JOIN pg_namespace n ON n.oid = relnamespace
+CROSS JOIN concat(nspname, '.', relname) AS name
+LEFT JOIN restrictions ON name ~ ('^(' || tables || ')$')
 LEFT JOIN LATERAL (SELECT indkey::int2[] AS key FROM pg_index
                    WHERE indrelid = c.oid AND (indisprimary OR indisreplident)
                    ORDER BY indisprimary DESC LIMIT 1) AS best_index ON true
@@ -65,13 +71,14 @@ END $$;
 CREATE FUNCTION pg_temp.expected(table_id oid) RETURNS TABLE (key jsonb, fields jsonb)
 LANGUAGE plpgsql AS $$ BEGIN
   RETURN QUERY EXECUTE (
-    SELECT format('SELECT %s, %s FROM %s',
+    SELECT format('SELECT %s, %s FROM %s WHERE %s',
                   string_agg(field, ' || ') FILTER (WHERE attnum = ANY (t.key)),
-                  string_agg(field, ' || '), table_id::regclass)
+                  string_agg(field, ' || '), table_id::regclass, coalesce(min(condition), 'true'))
     FROM pg_temp.tables t JOIN pg_attribute ON attrelid = t.oid,
          -- Unlike a cast, concat() keeps the padding of char(n).
-         format('jsonb_build_object(%1$L, pg_temp.encoded(
-                   CASE WHEN %1$I IS NOT NULL THEN concat(%1$I) END, %2$s, %3$s))',
+         format(CASE WHEN attname = masked_column THEN 'jsonb_build_object(%1$L, ''masked'')'
+                ELSE 'jsonb_build_object(%1$L, pg_temp.encoded(
+                        CASE WHEN %1$I IS NOT NULL THEN concat(%1$I) END, %2$s, %3$s))' END,
                 attname, atttypid, atttypmod) AS field
     -- PostgreSQL 17 does not publish generated columns.
     WHERE t.oid = table_id AND attnum > 0 AND NOT attisdropped AND attgenerated = '');

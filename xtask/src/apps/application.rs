@@ -10,6 +10,7 @@ use tidewire_testbed::process;
 use tidewire_testbed::servers::cache::Cache;
 use tidewire_testbed::servers::postgres::PostgresAddress;
 
+use super::restrictions::Restrictions;
 use crate::cargo;
 
 /// The ordinary role that owns the database.
@@ -63,6 +64,11 @@ impl<'a> Application<'a> {
             database.password
         ))?;
         Ok(Self { name, database, postgres_programs, directory, packages })
+    }
+
+    /// Returns the restrictions that the script declares.
+    pub(super) fn restrictions(&self) -> Result<Restrictions> {
+        Restrictions::parse(&process::run(&mut command(self.name, "restrictions", &self.packages))?)
     }
 
     /// Runs a function of the script as the owner of the database.

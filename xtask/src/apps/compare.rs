@@ -10,6 +10,7 @@ use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::Kafka;
 use tidewire_testbed::servers::postgres::PostgresAddress;
 
+use super::restrictions::Restrictions;
 use crate::cargo;
 
 /// What a comparison has found equal.
@@ -35,10 +36,20 @@ pub(super) struct Comparer<'a> {
 }
 
 impl<'a> Comparer<'a> {
-    pub(super) fn new(database: &PostgresAddress, kafka: &'a Kafka) -> Result<Self> {
+    pub(super) fn new(
+        database: &PostgresAddress,
+        kafka: &'a Kafka,
+        restrictions: Option<&Restrictions>,
+    ) -> Result<Self> {
         let sql = fs::read_to_string(cargo::repo_root().join("xtask/apps/support/compare.sql"))?;
         let mut client = database.connect()?;
         client.batch_execute(&sql)?;
+        if let Some(Restrictions { tables, masked_column, condition, excluded_tables }) =
+            restrictions
+        {
+            let insert = "INSERT INTO pg_temp.restrictions VALUES ($1, $2, $3, $4)";
+            client.execute(insert, &[tables, masked_column, condition, excluded_tables])?;
+        }
         Ok(Self { client, kafka, topic_prefix: format!("{}.", database.database) })
     }
 

@@ -14,9 +14,11 @@ use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::servers::{Kafka, free_port};
 use tidewire_testbed::wait;
 
+use super::restrictions::Restrictions;
+
 /// The task's role, which at first may only log in.
 const ROLE: &str = "tidewire";
-/// The only addition to the document of `init`.
+/// The only addition to the document of `init`, apart from restrictions.
 const SCHEDULE: &str = "\nsnapshot: {verifyInterval: 2s}\n";
 
 /// The JSON output of `init`.
@@ -96,10 +98,17 @@ impl Task {
         binary: &Path,
         database: &PostgresAddress,
         kafka: &Kafka,
+        restrictions: Option<&Restrictions>,
         directory: &Path,
     ) -> Result<Self> {
+        let mut text = init(binary, database, kafka, directory)? + SCHEDULE;
+        if let Some(restrictions) = restrictions {
+            let mut tree = serde_saphyr::from_str(&text)?;
+            restrictions.add_to(&mut tree)?;
+            text = format!("{tree:#}");
+        }
         let document = directory.join("tasks.yaml");
-        fs::write(&document, init(binary, database, kafka, directory)? + SCHEDULE)?;
+        fs::write(&document, text)?;
 
         let endpoint = format!("127.0.0.1:{}", free_port()?);
         let console = format!("127.0.0.1:{}", free_port()?);
