@@ -34,7 +34,9 @@ pub use positions::position::{
 };
 pub use positions::predecessor::Predecessor;
 pub use positions::publication_mark::{CatalogRow, PublicationMark};
-pub use positions::restricted_table::{RestrictedTable, RestrictedTables};
+pub use positions::restricted_table::{
+    RestrictedSchema, RestrictedSchemas, RestrictedTable, RestrictedTables,
+};
 pub use positions::rewind::{CopyRewindTarget, RewindOffset, RewindTarget, WalRewindTarget};
 pub use positions::table_catalog::{Catalog, CatalogEntry};
 pub use positions::table_oid::TableOid;

@@ -50,6 +50,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-new-table", tables::join_with_a_large_row),
     Scenario::new("cdc-new-table-split", tables::join_with_a_large_row).with_split_positions(),
     Scenario::new("cdc-restricted-rename", tables::rename_of_an_excluded_table),
+    Scenario::new("cdc-restricted-copy", tables::copy_of_an_excluded_table),
     Scenario::new("cdc-new-chunk", tables::new_chunk).on_own_cluster(),
     Scenario::new("cdc-scheduled-comparison", tables::scheduled_comparison).on_own_cluster(),
     Scenario::new("cdc-sample", tables::sample)
@@ -93,7 +94,7 @@ impl<'a> Fixture<'a> {
         client.batch_execute(&format!(
             "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
              WHERE database = current_database() AND NOT active;
-             DROP TABLE IF EXISTS t, u, v CASCADE;
+             DROP TABLE IF EXISTS t, u, u_new, v CASCADE;
              DROP SCHEMA IF EXISTS _timescaledb_catalog, _timescaledb_internal, timescaledb_information
              CASCADE; {TABLE}"
         ))?;

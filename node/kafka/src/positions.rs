@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 pub use catalog::{
     PositionDetails, catalog_key, close_detail_ranges, open_detail_range, restriction_key,
+    schema_key,
 };
 pub use parts::{PartKind, PositionParts, parse_part_key, part_key, pin_part};
 use prost::Message;

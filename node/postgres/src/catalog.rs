@@ -13,7 +13,7 @@ use std::time::Duration;
 
 pub use charset::charset;
 use futures::future::try_join;
-pub use listing::{column_names, list, list_unlogged, list_with_unlogged, unseen_names};
+pub use listing::{column_names, list, list_unlogged, list_with_unlogged, schemas, unseen_names};
 pub use storage::{money_scale, storage, versions};
 use tidewire_cdc::checks::topic_settings::TableKeys;
 use tidewire_cdc::stream::decode::TableLookup;
@@ -102,7 +102,7 @@ fn tables_query(sql: &Sql, condition: &str) -> String {
            {has_column_list}, c.relrowsecurity AND row_security_active(c.oid), \
          ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped \
          AND attacl IS NOT NULL AND has_column_privilege(c.oid, attnum, 'SELECT')), \
-         (SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid AND c.relispartition), {is_hypertable} \
+         (SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid AND c.relispartition), {is_hypertable}, n.oid \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {condition}"
     )
 }
@@ -327,6 +327,7 @@ fn parse_table(row: &Row) -> Result<TableFacts, Fault> {
         row_security: row.value::<Option<bool>>(13)?.unwrap_or_default(),
         readable_columns: row.value(14)?,
         parent: row.value::<Option<u32>>(15)?.map(TableOid),
+        schema_oid: row.value(17)?,
         ..TableFacts::default()
     })
 }

@@ -32,7 +32,7 @@ use tidewire_cdc::tables::table_state::RestrictionChange;
 use tidewire_cdc::values::facts::TableFacts;
 use tidewire_postgres::{Sql, catalog, publication};
 use tidewire_shared::documents::spec::{PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, ShardId, TableOid};
+use tidewire_shared::{Fault, FaultKind, ShardId, TableOid, TablePositions};
 
 use self::change::PublicationChange;
 use self::current::CurrentPublication;
@@ -57,6 +57,8 @@ pub(crate) struct SourceObjects {
     /// What the same listing showed about the restricted tables, which the position does not have
     /// yet.
     pub(crate) restriction_changes: Vec<RestrictionChange>,
+    /// The state of the task's tables, for as long as the publications have no stored position.
+    pub(crate) table_state: Option<Arc<TablePositions>>,
     /// The tables that patterns matched when `tables` was resolved.
     matched: BTreeMap<TableName, ListedTable>,
     /// The topics whose tables wait, each with the reason.
@@ -84,6 +86,7 @@ impl SourceObjects {
             left_out: Vec::new(),
             restricted: Vec::new(),
             restriction_changes: Vec::new(),
+            table_state: None,
             matched: BTreeMap::new(),
             missing_topics: BTreeMap::new(),
             keys: HashMap::new(),
@@ -93,6 +96,7 @@ impl SourceObjects {
     /// Like [`Self::new`], for the owner of a shard.
     pub(crate) fn for_assignment(spec: &PostgresTask, assignment: &ShardAssignment) -> Self {
         let mut objects = Self::new(spec, &assignment.shard);
+        objects.table_state = Some(Arc::default());
         objects.publications.acknowledged.clone_from(&assignment.acknowledged);
         objects.publications.may_publish_generated = assignment.may_publish_generated;
         objects
@@ -108,7 +112,7 @@ impl SourceObjects {
     /// anything is altered, so that Tidewire's own changes cannot hide external ones.
     pub(crate) async fn resolve(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         let stored = self.publications.stored.as_ref().and_then(|position| position.tables.clone());
-        let listing = self.survey(sql, &stored.unwrap_or_default()).await?;
+        let listing = self.survey(sql, stored.as_deref().or(self.table_state.as_deref())).await?;
         self.restricted = listing.restricted_tables();
         let TableListing { tables: listed, excluded_partitions, left_out, restrictions } = listing;
         self.left_out = left_out;

@@ -42,6 +42,7 @@ use target::{ComparisonWindow, TargetCluster};
 use tidewire_cdc::checks::backfill::ComparisonMode;
 use tidewire_cdc::checks::backfill::periodic::{GROUP_ROWS_MAX, GROUP_TOPICS_MAX};
 use tidewire_cdc::checks::verify::{Caveat, KeyFilter, format_obstacle};
+use tidewire_cdc::stream::decode::encoding_state;
 use tidewire_cdc::tables::objects::{TopicNames, may_write_to};
 use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_cdc::values::facts::ChildTable;
@@ -83,10 +84,14 @@ pub(crate) fn start(
         let Primary { source, mut sql, .. } = Primary::of_stream(&source, &slot).await?;
         let mut objects = SourceObjects::new(&task, &shard);
         objects.set_topic_names(TopicNames::reported(&order.table_topics));
+        let verdicts = VerdictWriter::of(&shard, id);
+        let state = verdicts.as_ref().map(VerdictWriter::tables);
+        objects.table_state.clone_from(&state);
         objects.resolve(&mut sql).await?;
 
         let request = order.request.take().unwrap_or_default();
         let money_scale = Some(catalog::money_scale(&mut sql).await?);
+        let encoding = state.as_deref().map(encoding_state).unwrap_or_default();
         let task = &task;
         let sql = Some(sql);
         let mut run = TableVerification {
@@ -97,10 +102,10 @@ pub(crate) fn start(
             source,
             sql,
             objects: Arc::new(objects),
-            encoding: Arc::new(TablePositions { money_scale, ..TablePositions::default() }),
+            encoding: Arc::new(TablePositions { money_scale, ..Arc::unwrap_or_clone(encoding) }),
             mode: ComparisonMode::Verify,
             keys: RefCell::default(),
-            verdicts: VerdictWriter::of(&shard, id),
+            verdicts,
         };
 
         Box::pin(run.compare_all(&cluster, &shard, &settings)).await.map_err(|fault| {

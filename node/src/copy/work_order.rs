@@ -153,7 +153,8 @@ pub(crate) async fn rewind(
     let shards = shards.map_err(invalid)?;
     let targets = targets.map_err(invalid)?;
     let done =
-        startup::rewind::rewind(task, &shards, &predecessors, &targets, cluster, node).await?;
+        Box::pin(startup::rewind::rewind(task, &shards, &predecessors, &targets, cluster, node))
+            .await?;
     if let Some(first_assignment) = shards.first() {
         log_rewind(log, first_assignment, &done.moved);
     }

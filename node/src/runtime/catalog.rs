@@ -1,5 +1,5 @@
-//! Stores the table catalog and the restricted tables in the position of an at_least_once task,
-//! which the coordinators keep.
+//! Stores the table catalog and the restrictions in the position of an at_least_once task, which
+//! the coordinators keep.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,12 @@ use tidewire_proto::position::v1 as pb;
 use tidewire_shared::status::problem::ProblemKind;
 use tidewire_shared::{Fault, FaultKind, Problem, Remedy, TablePositions};
 
-/// The most bytes of catalog entries in an at_least_once position, and also of restricted tables.
-/// The whole position enters the Raft log with every checkpoint.
+/// The most bytes of catalog entries in an at_least_once position, and also of restricted tables
+/// and of restricted schemas. The whole position enters the Raft log with every checkpoint.
 const MAX_INLINE_BYTES: usize = 64 << 10;
 
-/// Adds as much of `tables` to a position record as fits. Returns the number of tables whose
-/// restricting names or hidden columns did not fit.
+/// Adds as much of `tables` to a position record as fits. Returns the number of tables and
+/// schemas whose restricting names or hidden columns did not fit.
 pub(crate) fn store_inline(tables: &TablePositions, stored: &mut pb::TablePositions) -> usize {
     let mut entries = Vec::from_iter(tables.catalog.iter());
     // `false` sorts first, so the entries with a warning come first, and then those with hidden
@@ -28,14 +28,24 @@ pub(crate) fn store_inline(tables: &TablePositions, stored: &mut pb::TablePositi
     restricted.sort_by_key(|(_, table)| {
         (!table.is_waiting, table.restricted_as.iter().all(|name| *name == table.name))
     });
-    stored.restricted =
-        within_limit(restricted.iter().map(|(oid, table)| pb::RestrictedTable::new(**oid, table)));
+    let records = restricted.iter().map(|(oid, table)| pb::RestrictedTable::new(**oid, table));
+    stored.restricted = within_limit(records.clone());
+    if stored.restricted.len() < restricted.len() {
+        // Each listing restores the columns of the tables that still exist.
+        let names = records.map(|record| pb::RestrictedTable { columns: Vec::new(), ..record });
+        stored.restricted = within_limit(names);
+    }
+
+    let mut schemas = Vec::from_iter(tables.restricted_schemas.iter());
+    schemas.sort_by_key(|(_, schema)| schema.restricted_as.iter().all(|name| *name == schema.name));
+    stored.restricted_schemas =
+        within_limit(schemas.iter().map(|(oid, schema)| pb::RestrictedSchema::new(**oid, schema)));
 
     let omitted_entries = entries[stored.catalog.len()..].iter();
     let mut unprotected: BTreeSet<_> =
         omitted_entries.filter(|(_, entry)| !entry.hidden.is_empty()).map(|(oid, _)| oid).collect();
     unprotected.extend(restricted[stored.restricted.len()..].iter().map(|(oid, _)| oid));
-    unprotected.len()
+    unprotected.len() + schemas.len() - stored.restricted_schemas.len()
 }
 
 /// Returns the problem of a position that lacks the restrictions of this many `tables`.
@@ -95,6 +105,8 @@ mod tests {
             name: name(table),
             restricted_as: vec![name(restricted_as)],
             is_waiting: false,
+            is_copy: false,
+            columns: vec![1, 2, 3],
         }
     }
 

@@ -212,6 +212,7 @@ impl TargetSide {
         if let Some(tables) = record.as_mut().and_then(tables_of) {
             tables.catalog.append(&mut details.catalog);
             tables.restricted.append(&mut details.restricted);
+            tables.restricted_schemas.append(&mut details.restricted_schemas);
         }
         let latest = record.map(|record| entry::<P>(record, &self.key)).transpose()?;
         let tables = latest.as_ref().and_then(|entry| entry.position.tables());

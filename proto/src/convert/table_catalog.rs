@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidewire_shared::positions::table_catalog::{
-    Changelog, ColumnDefinition, ComparisonState, FormerName, HiddenColumn, LayoutColumn,
-    PartitionOffsets, RecordLayout, RuleDigest, TableDefinition, TableInTopic, TypeFacts,
-    UniqueKey,
+    Changelog, ColumnDefinition, ComparisonState, FormerName, HeldColumn, HiddenColumn,
+    LayoutColumn, PartitionOffsets, RecordLayout, RuleDigest, TableDefinition, TableInTopic,
+    TypeFacts, UniqueKey,
 };
 use tidewire_shared::{
     CatalogEntry, Drift, DriftCause, Repair, RepairFailure, TableOid, TopicVerdict, VerdictKind,
@@ -20,7 +20,7 @@ map_message!(CatalogEntry => pb::CatalogEntry {
     keys, definition, layout, has_records, first_xid, occupied, dropped_columns, is_truncated,
     sent_columns, drift, repair, hidden, former_partitions, is_checked, topic_id, topic_partitions,
     accepts_placeholders, accepts_shared_topic, changelog, former_names, truncate_offsets, rule,
-    has_unmasked_records, is_topic_compacted, published_as, comparison,
+    has_unmasked_records, is_topic_compacted, published_as, comparison, held_columns,
 });
 map_message!(TopicVerdict => pb::TopicVerdict { kind, at_ms, reason, remedy, is_accepted });
 map_message!(TableInTopic => pb::TableInTopic { table, topic, similar_columns });
@@ -30,6 +30,7 @@ map_message!(Changelog => pb::Changelog {
     is_folding, replaces_snapshot, last_break_ms, withheld_since_ms, is_broken,
 });
 map_message!(HiddenColumn => pb::HiddenColumn { number, table, name, was_truncatable });
+map_message!(HeldColumn => pb::HeldColumn { name, original, original_table });
 map_message!(UniqueKey => pb::UniqueKey {
     name, primary, replica_identity, not_null, columns, created_by,
 });

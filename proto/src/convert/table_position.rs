@@ -6,14 +6,15 @@ use std::sync::Arc;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
-    Gap, Lsn, PartialRows, RestrictedTable, RowKey, ScanRange, TableOid, TablePositions, TableScan,
+    Gap, Lsn, PartialRows, RestrictedSchema, RestrictedTable, RowKey, ScanRange, TableOid,
+    TablePositions, TableScan,
 };
 
 use super::{ConvertError, required};
 use crate::position::v1 as pb;
 
-/// Omits the catalog and the restricted tables, which are stored in a way that depends on the
-/// delivery mode.
+/// Omits the catalog and the restricted tables and schemas, which are stored in a way that depends
+/// on the delivery mode.
 impl From<&TablePositions> for pb::TablePositions {
     fn from(tables: &TablePositions) -> Self {
         // `known` maps each published table to a hash of its name and topic. The OIDs are stored as
@@ -34,6 +35,7 @@ impl From<&TablePositions> for pb::TablePositions {
             last_request: tables.last_request,
             catalog: Vec::new(),
             restricted: Vec::new(),
+            restricted_schemas: Vec::new(),
             departed: tables.departed.clone(),
             departed_offsets: tables
                 .departed_offsets
@@ -104,6 +106,9 @@ impl TryFrom<pb::TablePositions> for TablePositions {
             restricted: Arc::new(
                 tables.restricted.into_iter().map(decode_restricted).collect::<Result<_, _>>()?,
             ),
+            restricted_schemas: Arc::new(
+                tables.restricted_schemas.into_iter().map(decode_schema).collect(),
+            ),
             departed: tables.departed,
             departed_offsets: tables
                 .departed_offsets
@@ -135,8 +140,24 @@ impl pb::RestrictedTable {
             name: Some(encode_name(&restricted.name)),
             restricted_as: restricted.restricted_as.iter().map(encode_name).collect(),
             is_waiting: restricted.is_waiting,
+            is_copy: restricted.is_copy,
+            columns: restricted.columns.clone(),
         }
     }
+}
+
+impl pb::RestrictedSchema {
+    /// Encodes the restrictions of the schema with this OID.
+    #[must_use]
+    pub fn new(schema: u32, restricted: &RestrictedSchema) -> Self {
+        let RestrictedSchema { name, restricted_as } = restricted.clone();
+        Self { schema, name, restricted_as }
+    }
+}
+
+fn decode_schema(stored: pb::RestrictedSchema) -> (u32, RestrictedSchema) {
+    let pb::RestrictedSchema { schema, name, restricted_as } = stored;
+    (schema, RestrictedSchema { name, restricted_as })
 }
 
 fn decode_restricted(
@@ -144,8 +165,13 @@ fn decode_restricted(
 ) -> Result<(TableOid, RestrictedTable), ConvertError> {
     let name = stored.name.ok_or_else(|| ConvertError::new("restricted.name", "is missing"))?;
     let restricted_as = stored.restricted_as.into_iter().map(decode_name).collect();
-    let table =
-        RestrictedTable { name: decode_name(name), restricted_as, is_waiting: stored.is_waiting };
+    let table = RestrictedTable {
+        name: decode_name(name),
+        restricted_as,
+        is_waiting: stored.is_waiting,
+        is_copy: stored.is_copy,
+        columns: stored.columns,
+    };
     Ok((TableOid(stored.table), table))
 }
 

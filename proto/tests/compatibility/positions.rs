@@ -6,15 +6,15 @@ use prost::Message;
 use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::table_catalog::{
-    Changelog, ColumnDefinition, ComparisonState, FormerName, HiddenColumn, LayoutColumn,
-    RecordLayout, RuleDigest, TableDefinition, TableInTopic, TypeFacts, UniqueKey,
+    Changelog, ColumnDefinition, ComparisonState, FormerName, HeldColumn, HiddenColumn,
+    LayoutColumn, RecordLayout, RuleDigest, TableDefinition, TableInTopic, TypeFacts, UniqueKey,
 };
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
     MapPoint, OffsetMap, PartialRows, PartitionPosition, PgPosition, PublicationMark, Repair,
-    RepairFailure, RestrictedTable, RowKey, ScanRange, ShardId, TableOid, TablePositions,
-    TableScan, TopicId, TopicPosition, TopicVerdict, VerdictKind, Xid,
+    RepairFailure, RestrictedSchema, RestrictedTable, RowKey, ScanRange, ShardId, TableOid,
+    TablePositions, TableScan, TopicId, TopicPosition, TopicVerdict, VerdictKind, Xid,
 };
 
 fn common_fields() -> PositionRecord {
@@ -494,6 +494,8 @@ fn restricted_tables_and_truncatable_columns_are_read() {
         name: name("renamed"),
         restricted_as: vec![name("t"), name("root")],
         is_waiting: true,
+        is_copy: false,
+        columns: Vec::new(),
     };
     let restricted = Some(v1::RestrictedTable::new(TableOid(16_400), &table));
     let record = PositionRecord { restricted, ..PositionRecord::default() };
@@ -510,6 +512,41 @@ fn restricted_tables_and_truncatable_columns_are_read() {
     };
     let entry = CatalogEntry { hidden: vec![column], ..Default::default() };
     assert_catalog_entry("0.7.0/position-catalog-truncatable.binpb", &entry);
+}
+
+#[test]
+fn copies_and_restricted_schemas_are_read() {
+    let name = |table: &str| TableName { schema: "public".into(), table: table.into() };
+    let table = RestrictedTable {
+        name: name("t_new"),
+        restricted_as: vec![name("t")],
+        is_waiting: false,
+        is_copy: true,
+        columns: vec![7, u32::MAX],
+    };
+    let schema = RestrictedSchema { name: "people".into(), restricted_as: vec!["hr".into()] };
+    let record = PositionRecord {
+        restricted: Some(v1::RestrictedTable::new(TableOid(16_400), &table)),
+        restricted_schema: Some(v1::RestrictedSchema::new(16_390, &schema)),
+        ..PositionRecord::default()
+    };
+    let stored = read("0.8.0/position-restricted-copy-and-schema.binpb", &record);
+    let stored = v1::TablePositions {
+        restricted: Vec::from_iter(stored.restricted),
+        restricted_schemas: Vec::from_iter(stored.restricted_schema),
+        ..Default::default()
+    };
+    let tables = TablePositions::try_from(stored).expect("valid");
+    assert_eq!(*tables.restricted, [(TableOid(16_400), table)].into());
+    assert_eq!(*tables.restricted_schemas, [(16_390, schema)].into());
+
+    let column = HeldColumn {
+        name: "note_new".into(),
+        original: "note".into(),
+        original_table: "public.t".into(),
+    };
+    let entry = CatalogEntry { held_columns: vec![column], ..Default::default() };
+    assert_catalog_entry("0.8.0/position-catalog-held-column.binpb", &entry);
 }
 
 #[test]

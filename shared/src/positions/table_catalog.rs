@@ -38,6 +38,8 @@ pub struct CatalogEntry {
     pub sent_columns: Vec<String>,
     /// The columns that are masked or excluded, sorted by number.
     pub hidden: Vec<HiddenColumn>,
+    /// The columns that records leave out, because they look like copies of hidden ones.
+    pub held_columns: Vec<HeldColumn>,
     /// The latest partitions that the table has lost while it had hidden columns, oldest first.
     pub former_partitions: Vec<TableOid>,
     /// Why the topic may not match the table. Each cause occurs at most once.
@@ -205,6 +207,17 @@ pub struct HiddenColumn {
     /// Whether the column has had a type that a `truncate` mask shortens, while it was hidden.
     /// Release 0.6.0 did not store it.
     pub was_truncatable: bool,
+}
+
+/// A column that is held back, although the document selects it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct HeldColumn {
+    /// The column's name.
+    pub name: String,
+    /// The name of the hidden column that it looks like a copy of.
+    pub original: String,
+    /// The qualified name of the table with that hidden column.
+    pub original_table: String,
 }
 
 /// A table in the source's catalog.

@@ -87,6 +87,7 @@ impl PgPosition {
             scans: tables.scans.clone(),
             catalog: Arc::clone(&tables.catalog),
             restricted: Arc::clone(&tables.restricted),
+            restricted_schemas: Arc::clone(&tables.restricted_schemas),
             departed: tables.departed.clone(),
             departed_offsets: tables.departed_offsets.clone(),
             streamed_events: tables.streamed_events.clone(),

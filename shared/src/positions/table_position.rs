@@ -10,7 +10,7 @@ use crate::positions::table_catalog::{
     Catalog, Changelog, ComparisonState, PartitionOffsets, TableDefinition, TableInTopic,
 };
 use crate::status::drift::{DriftCause, DriftClass, Repair};
-use crate::{RestrictedTables, TableOid, TopicVerdict};
+use crate::{RestrictedSchemas, RestrictedTables, TableOid, TopicVerdict};
 
 /// The state of a shard's tables. It is committed together with the records that it covers.
 ///
@@ -35,6 +35,8 @@ pub struct TablePositions {
     pub catalog: Arc<Catalog>,
     /// The tables that the document restricts, under their present or a former name.
     pub restricted: Arc<RestrictedTables>,
+    /// The schemas in which it can restrict tables, under their present or a former name.
+    pub restricted_schemas: Arc<RestrictedSchemas>,
     /// Hashes of the most recent pairs of table name and topic under which records were written,
     /// but which no table uses any more. Oldest first.
     pub departed: Vec<u32>,

@@ -91,7 +91,7 @@ pub enum DriftCause {
     RuleChanged,
     /// The table's topic was compacted, and now lets its records expire.
     TopicExpires,
-    /// A new column is delivered that looks like a copy of a masked or excluded one.
+    /// Release 0.7.0 or earlier delivered a column that looks like a copy of a hidden one.
     ColumnCopied,
     /// A comparison has found a difference that no other cause explains.
     Unexplained,

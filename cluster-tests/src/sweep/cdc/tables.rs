@@ -51,15 +51,23 @@ pub(super) fn join_with_a_large_row(run: &Run<'_>) -> Result<()> {
     fixture.finish()
 }
 
-/// An excluded table gets a selected name while the task is paused. All tables share the topic of
-/// `t`, which would thus show its row.
 pub(super) fn rename_of_an_excluded_table(run: &Run<'_>) -> Result<()> {
+    hold_back(run, "ALTER TABLE u RENAME TO v", "ALTER TABLE v RENAME TO u")
+}
+
+pub(super) fn copy_of_an_excluded_table(run: &Run<'_>) -> Result<()> {
+    let copy = "CREATE TABLE u_new (LIKE u INCLUDING ALL); INSERT INTO u_new TABLE u";
+    hold_back(run, copy, "DROP TABLE u_new")
+}
+
+/// While the task is paused, `ddl` puts the row of the excluded table `u` under a selected name.
+/// All tables share the topic of `t`, which would thus show that row.
+fn hold_back(run: &Run<'_>, ddl: &str, undo: &str) -> Result<()> {
     let mut fixture = Fixture::new(run)?;
     fixture
         .client
         .batch_execute("CREATE TABLE u (id int PRIMARY KEY); INSERT INTO u VALUES (-1)")?;
-    let lines =
-        "objects.0.tables: ['public.?']\nobjects.0.exclude: [public.u]\nsnapshot.mode: initial";
+    let lines = "objects.0.tables: ['public.?', 'public.?_new']\nobjects.0.exclude: [public.u]\nsnapshot.mode: initial";
     run.repeat(|| run.start(fixture.document(lines)?))?;
     run.repeat(|| run.catch_up())?;
 
@@ -69,16 +77,16 @@ pub(super) fn rename_of_an_excluded_table(run: &Run<'_>) -> Result<()> {
     };
     run.rounds(|| {
         run.task("pause --wait")?;
-        fixture.client.batch_execute("ALTER TABLE u RENAME TO v")?;
+        fixture.client.batch_execute(ddl)?;
         fixture.insert(Some('c'))?;
         run.step(|| {
             run.resume()?;
             fixture.wait_for_changes()?;
-            wait::within(DELIVERY_TIMEOUT, "the renamed table waits", is_waiting)
+            wait::within(DELIVERY_TIMEOUT, "the table waits", is_waiting)
                 .map_err(|error| anyhow::Error::from(NoAnswer(error.to_string())))?;
             fixture.check()
         })?;
-        fixture.client.batch_execute("ALTER TABLE v RENAME TO u")?;
+        fixture.client.batch_execute(undo)?;
         fixture.finish()
     })
 }

@@ -4,6 +4,7 @@ mod catalog;
 mod changelogs;
 mod children;
 mod comparisons;
+mod copies;
 mod drift;
 mod filters;
 mod generated_columns;

@@ -6,7 +6,7 @@
 //! without a trace in the stream becomes *drift*, which only a comparison of the rows removes.
 
 mod compare;
-mod copies;
+pub(crate) mod copies;
 pub(crate) mod hidden;
 mod layout;
 mod names;
@@ -14,6 +14,7 @@ mod observation;
 mod restriction_review;
 pub(crate) mod restrictions;
 mod rules;
+pub(crate) mod schemas;
 mod tracker;
 mod unseen_name;
 

@@ -1,5 +1,6 @@
 //! The tables of a task, with the topic and the settings that its `objects` give to each.
 
+use std::borrow::Cow;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use tidewire_shared::documents::spec::{
     ColumnChoice, Format, Mask, MatchError, NamePattern, ObjectRule, Operations, Rename, TableName,
     try_find,
 };
-use tidewire_shared::{Fault, FaultKind, TableOid};
+use tidewire_shared::positions::table_catalog::HeldColumn;
+use tidewire_shared::{Catalog, Fault, FaultKind, TableOid};
 
 use super::filter::FilterCondition;
 use super::objects::{
@@ -31,6 +33,8 @@ pub struct TableRule {
     pub rename: Rename,
     /// The columns to replicate.
     pub columns: ColumnChoice,
+    /// The columns that are left out although `columns` selects them; see [`Self::holding`].
+    held_columns: Vec<String>,
     /// The row filter, if any.
     pub filter: Option<FilterCondition>,
     /// The text of that filter.
@@ -82,10 +86,42 @@ impl TableRule {
             operations: rule.operations,
             rename: rule.rename.clone(),
             columns: rule.columns.clone(),
+            held_columns: Vec::new(),
             filter,
             filter_text: rule.filter.clone(),
             objects: Arc::clone(&tables.rules),
         })
+    }
+
+    /// Returns this rule without the `held` columns, apart from those that the document has come to
+    /// name or to hide.
+    pub(crate) fn holding(&self, held: &[HeldColumn]) -> Cow<'_, Self> {
+        let mut rule = Cow::Borrowed(self);
+        for column in held.iter().filter(|column| self.may_hold(&column.name)) {
+            rule.to_mut().held_columns.push(column.name.clone());
+        }
+        rule
+    }
+
+    /// Like [`Self::holding`], with the columns that `catalog` has for the table `oid`.
+    pub(crate) fn holding_stored(&self, catalog: &Catalog, oid: TableOid) -> Cow<'_, Self> {
+        self.holding(catalog.get(&oid).map_or(&[], |entry| &entry.held_columns))
+    }
+
+    /// Whether `column` would be delivered whole, although the document does not name it.
+    pub(crate) fn may_hold(&self, column: &str) -> bool {
+        !self.hides(column) && !self.names_column(column)
+    }
+
+    /// Whether the document asks for `column` by its name, in `include` or in `rename`.
+    pub(crate) fn names_column(&self, column: &str) -> bool {
+        self.columns.include.iter().any(|name| name == column)
+            || self.rename.columns.contains_key(column)
+    }
+
+    /// Whether the document lists the table by its name.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.objects.iter().any(|rule| rule.tables.contains(&self.table))
     }
 
     /// Returns the schema and the table name that records use.
@@ -107,7 +143,8 @@ impl TableRule {
     /// # Errors
     /// If an expression cannot be evaluated.
     pub fn includes_column(&self, column: &str) -> Result<bool, MatchError> {
-        self.columns.selects(&self.table, column)
+        let is_held = self.held_columns.iter().any(|name| name == column);
+        Ok(!is_held && self.columns.selects(&self.table, column)?)
     }
 
     /// Returns the mask that selects `column`.

@@ -28,7 +28,7 @@ use tidewire_shared::{
 
 pub(crate) use self::finding::HIDDEN_KEY_CHANGES;
 pub use self::finding::{Comparer, RowCoverage, RowDifferences, TableFinding, VerdictDoubt};
-pub use self::restrictions::RestrictionChange;
+pub use self::restrictions::{NameChange, RestrictionChange};
 use crate::values::facts::record_key;
 
 /// The number of departed tables whose names are remembered. They are part of every position

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use prost::Message;
-use tidewire_proto::position::v1::{CatalogRecord, OffsetRange, PositionRecord, RestrictedTable};
+use tidewire_proto::position::v1::{
+    CatalogRecord, OffsetRange, PositionRecord, RestrictedSchema, RestrictedTable,
+};
 use tidewire_shared::{Fault, TableOid};
 
 use super::parts::{PositionParts, parse_part_key};
@@ -33,6 +35,13 @@ pub fn catalog_key(shard: &str, table: TableOid) -> String {
 #[must_use]
 pub fn restriction_key(shard: &str, table: TableOid) -> String {
     format!("{}/restricted", catalog_key(shard, table))
+}
+
+/// Returns the key of the record with a schema's restrictions. Release 0.7.0 treats that record as
+/// release 0.6.0 treats a table's.
+#[must_use]
+pub fn schema_key(shard: &str, schema: u32) -> String {
+    format!("{shard}{SEPARATOR}{schema}/restricted-schema")
 }
 
 /// Returns the position key of the shard to which the detail `key` belongs, or `None` for any other
@@ -75,6 +84,8 @@ pub struct PositionDetails {
     pub catalog: Vec<CatalogRecord>,
     /// The names that restrict tables.
     pub restricted: Vec<RestrictedTable>,
+    /// The names that restrict schemas.
+    pub restricted_schemas: Vec<RestrictedSchema>,
     /// Empty unless the position is split.
     pub parts: PositionParts,
 }
@@ -111,6 +122,7 @@ impl PositionsLog<'_> {
                 })?;
                 details.catalog.extend(record.table);
                 details.restricted.extend(record.restricted);
+                details.restricted_schemas.extend(record.restricted_schema);
             }
         }
         Ok(details)

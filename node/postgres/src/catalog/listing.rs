@@ -10,6 +10,9 @@ use tokio_postgres::Row;
 use crate::row::{RowAccess, oid_array};
 use crate::{Sql, partitions};
 
+/// The condition that the row `n` of `pg_namespace` is no system schema.
+const IS_USER_SCHEMA: &str = "n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'";
+
 /// Every table that a publication can hold, except system tables, heartbeat tables and chunks, in
 /// no order.
 ///
@@ -44,17 +47,25 @@ pub async fn column_names(
     sql: &Sql,
     tables: &[TableOid],
 ) -> Result<HashMap<TableOid, Vec<String>>, Fault> {
-    let mut columns = HashMap::<_, Vec<_>>::new();
     if tables.is_empty() {
-        return Ok(columns);
+        return Ok(HashMap::new());
     }
 
-    let statement = "SELECT attrelid, attname::text FROM pg_attribute \
-                     WHERE attrelid = ANY ($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
-    for row in sql.all(statement, &[&oid_array(tables)]).await? {
-        columns.entry(row.table_oid(0)?).or_default().push(row.value(1)?);
-    }
-    Ok(columns)
+    let statement = "SELECT attrelid, array_agg(attname::text ORDER BY attnum) FROM pg_attribute \
+                     WHERE attrelid = ANY ($1) AND attnum > 0 AND NOT attisdropped GROUP BY 1";
+    let rows = sql.all(statement, &[&oid_array(tables)]).await?;
+    rows.iter().map(|row| Ok((row.table_oid(0)?, row.value(1)?))).collect()
+}
+
+/// The OID of each schema that can have the tables of [`list`], by its name.
+///
+/// # Errors
+/// `SourceUnreachable` when the connection breaks.
+pub async fn schemas(sql: &Sql) -> Result<HashMap<String, u32>, Fault> {
+    let statement =
+        format!("SELECT n.nspname::text, n.oid FROM pg_namespace n WHERE {IS_USER_SCHEMA}");
+    let rows = sql.all(&statement, &[]).await?;
+    rows.iter().map(|row| Ok((row.value(0)?, row.value(1)?))).collect()
 }
 
 /// What the catalog shows of the former names of the tables that are newer than `publication`.
@@ -63,13 +74,17 @@ pub async fn column_names(
 /// than that, only row versions tell of a former name. A table's row type is updated by a rename, a
 /// move or a new owner, of which the last two also update a dependency of the table.
 ///
+/// A table counts as newer if its OID or the transaction that created it says so, because either
+/// counter can wrap around.
+///
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.
 pub async fn unseen_names(
     sql: &Sql,
     publication: &str,
 ) -> Result<HashMap<TableOid, UnseenName>, Fault> {
-    // A key's name of 60 bytes or more may have only the beginning of the table's name.
+    // A key's name of 60 bytes or more may have only the beginning of the table's name. `oid` is
+    // unsigned, whereas an age turns negative after two billion transactions.
     let statement = "SELECT c.oid, n.nspname::text, c.relname::text, \
            CASE WHEN octet_length(k.conname::text) < 60 OR strpos(c.relname::text, stem) <> 1 \
              THEN stem END, \
@@ -87,8 +102,10 @@ pub async fn unseen_names(
              AND created.objid = t.oid AND created.deptype = 'i' \
            LEFT JOIN pg_constraint k ON k.conrelid = c.oid AND k.contype = 'p', \
            substring(k.conname::text, '^(.+)_pkey[0-9]*$') AS stem \
-         WHERE c.relkind IN ('r', 'p') \
-           AND c.oid > (SELECT oid FROM pg_publication WHERE pubname = $1::text::name)";
+         WHERE c.relkind IN ('r', 'p') AND c.oid >= 16384 \
+           AND EXISTS (SELECT FROM pg_publication p WHERE p.pubname = $1::text::name \
+             AND (c.oid > p.oid \
+               OR age(created.xmin)::oid < age(p.xmin)::oid))";
 
     let mut names = HashMap::new();
     for row in sql.all(statement, &[&publication]).await? {
@@ -115,8 +132,7 @@ async fn with_persistence(sql: &Sql, persistence: &str) -> Result<Vec<ListedTabl
            CASE WHEN c.relispartition THEN ARRAY{ancestors} ELSE '{{}}' END, c.relkind = 'p' \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
          WHERE c.relkind IN ('r', 'p') AND c.relpersistence IN ({persistence}) AND c.oid >= 16384 \
-           AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
-           AND c.relname <> 'dts_postgres_heartbeat' AND NOT {is_chunk}"
+           AND {IS_USER_SCHEMA} AND c.relname <> 'dts_postgres_heartbeat' AND NOT {is_chunk}"
     );
     sql.all(&statement, &[]).await?.iter().map(listed_table).collect()
 }

@@ -2,6 +2,7 @@
 
 use tidewire_cdc::replication::publication_mark::{MarkComparison, PublicationSnapshot};
 use tidewire_cdc::replication::publish;
+use tidewire_cdc::stream::catalog::UnseenName;
 use tidewire_cdc::values::facts::{ColumnFacts, RelationKind, TableFacts};
 use tidewire_postgres::precheck::TaskObjects;
 use tidewire_postgres::publication::PublicationStep;
@@ -408,4 +409,21 @@ async fn standby_is_skipped_until_promoted() {
         let connection = source.connect().await.expect("connection");
         assert_eq!(server_facts::facts(&connection).await.expect("facts").timeline, 2);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn former_name_of_a_new_table_is_found_after_the_oid_counter_has_wrapped() {
+    let create_and_rename = |first: &str, second: &str| {
+        format!("CREATE TABLE {first} (id int PRIMARY KEY); ALTER TABLE {first} RENAME TO {second}")
+    };
+    let server = server("15.14.0", &[]);
+    sql(&server, &create_and_rename("earlier", "older")).await;
+    // The catalog is then as if the publication had been created shortly before the wrap.
+    sql(&server, "CREATE PUBLICATION p; UPDATE pg_publication SET oid = 4294967000").await;
+    sql(&server, &create_and_rename("secrets", "vault")).await;
+
+    let connection = source(&server, 1).connect().await.expect("connect");
+    let names = catalog::unseen_names(&connection, "p").await.expect("query");
+    assert!(names.keys().all(|oid| oid.0 < 4_294_967_000));
+    assert_eq!(Vec::from_iter(names.into_values()), [UnseenName::Known(table("secrets"))]);
 }

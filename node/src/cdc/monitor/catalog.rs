@@ -158,9 +158,10 @@ impl CatalogMonitor {
         let mut waits_for_fence = has_earlier_observation;
         if !has_earlier_observation {
             let mut observation = self.observe(sql, &view, without_ddl).await?;
-            observation
-                .dropped_restricted
-                .extend(restrictions.iter().flat_map(|reviewed| &reviewed.dropped));
+            if let Some(reviewed) = restrictions {
+                observation.dropped_restricted.clone_from(&reviewed.dropped);
+                observation.dropped_schemas.clone_from(&reviewed.dropped_schemas);
+            }
             self.add_truncations(&mut observation, &view);
             self.fence = observation.fence;
             waits_for_fence = !observation.is_empty();

@@ -60,6 +60,7 @@ impl PollInputs {
         self.version == earlier.version
             && tables.known == earlier_tables.known
             && tables.restricted == earlier_tables.restricted
+            && tables.restricted_schemas == earlier_tables.restricted_schemas
             && has_same_definitions(&tables.catalog, &earlier_tables.catalog)
             && earlier.read_at.elapsed() < self.max_age
     }

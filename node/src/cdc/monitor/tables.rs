@@ -167,6 +167,7 @@ impl SourceMonitor {
         let mut appeared = self.objects.new_tables(&listing)?;
         let is_listing_settled = listing.restrictions.changes.is_empty()
             && listing.restrictions.dropped.is_empty()
+            && listing.restrictions.dropped_schemas.is_empty()
             && departed.renamed.is_empty();
         self.tables.set_restricted(listing.restricted_tables());
         self.context.telemetry.set_problems("unrestricted_partition", listing.exposed_partitions());

@@ -12,18 +12,20 @@ use super::{SourceObjects, TableListing};
 impl SourceObjects {
     /// Lists the tables that are not deferred. A published table stays in the list even if it is
     /// attached to a deferred table. `stored` is the state of the task's tables at its durable
-    /// position.
+    /// position. Without it, nothing shows which tables wait because of a restriction.
     pub(super) async fn survey(
         &self,
         sql: &mut Sql,
-        stored: &TablePositions,
+        stored: Option<&TablePositions>,
     ) -> Result<TableListing, Fault> {
         let published = self.publications.published();
         let survey = self.selection.survey(sql, |table| {
             self.deferred.contains(table) && !published.contains_key(&table.oid)
         });
         let mut listing = survey.await?;
-        self.selection.review_restrictions(sql, stored, &mut listing).await?;
+        if let Some(stored) = stored {
+            self.selection.review_restrictions(sql, stored, &mut listing).await?;
+        }
         Ok(listing)
     }
 
@@ -36,7 +38,7 @@ impl SourceObjects {
         if self.absent_tables().next().is_none() && !objects::has_patterns(&self.selection.rules) {
             return Ok(TableListing::default());
         }
-        self.survey(sql, stored).await
+        self.survey(sql, Some(stored)).await
     }
 
     /// The named tables that did not exist at startup.

@@ -1,4 +1,5 @@
-//! Keeps the tables out of a listing that DDL has put under a less restrictive name.
+//! Keeps the tables out of a listing that DDL has put under a less restrictive name, and the
+//! copies of restricted tables.
 
 use tidewire_cdc::stream::catalog::{RestrictionReview, has_restrictions};
 use tidewire_cdc::stream::snapshot::UnpublishedTable;
@@ -17,12 +18,16 @@ impl TableSelection {
         stored: &TablePositions,
         listing: &mut TableListing,
     ) -> Result<(), Fault> {
-        if !has_restrictions(&self.task.objects) && stored.restricted.is_empty() {
+        let has_stored_names =
+            !stored.restricted.is_empty() || !stored.restricted_schemas.is_empty();
+        if !has_restrictions(&self.task.objects) && !has_stored_names {
             return Ok(());
         }
 
         let all = catalog::list_with_unlogged(sql).await?;
-        let mut review = RestrictionReview::new(&self.rules, stored, &all, &listing.tables)?;
+        let schemas = catalog::schemas(sql).await?;
+        let mut review =
+            RestrictionReview::new(&self.rules, stored, &all, &listing.tables, &schemas)?;
         // A managed publication lacks the tables that the task has not seen, so the stream cannot
         // show their former names.
         if self.is_managed()
@@ -30,7 +35,8 @@ impl TableSelection {
         {
             review = review.with_unseen_names(catalog::unseen_names(sql, publication).await?);
         }
-        let reviewed = review.finish(&catalog::column_names(sql, &review.moved_tables()).await?);
+        let columns = catalog::column_names(sql, &review.tables_to_describe()).await?;
+        let reviewed = review.finish(&columns);
 
         listing.tables.retain(|table| {
             !reviewed.holds_back(table)
@@ -49,7 +55,7 @@ impl TableListing {
         problem::of_tables(ProblemKind::ColumnExposed, faults)
     }
 
-    /// Returns the tables that wait because the document restricts a former name.
+    /// Returns the tables that wait because the document restricts a former name, or their original.
     pub(crate) fn restricted_tables(&self) -> Vec<UnpublishedTable> {
         let waiting = self.restrictions.waiting.iter();
         waiting

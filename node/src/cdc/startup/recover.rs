@@ -52,8 +52,10 @@ impl SourceRewind<'_> {
         };
 
         let listed = catalog::list_with_unlogged(&self.sql).await?;
-        let carry =
-            || position.tables.as_deref().map(|before| carry_over(before, &tables, &listed));
+        let schemas = catalog::schemas(&self.sql).await?;
+        let carry = || {
+            position.tables.as_deref().map(|before| carry_over(before, &tables, &listed, &schemas))
+        };
         match goal {
             RepositionGoal::Rewind(destination) => {
                 let carried = (server.system_id != position.system_id).then(carry).flatten();

@@ -85,13 +85,18 @@ impl VerdictWriter {
         Some(Self { inbox, comparer: Comparer::Request(verification) })
     }
 
+    /// Returns the state of the task's tables.
+    pub(super) fn tables(&self) -> Arc<TablePositions> {
+        self.inbox.link.view().tables
+    }
+
     /// Announces the comparison of `tables`, and gives them their history. Returns the state of the
     /// task's tables.
     pub(super) async fn begin(
         &self,
         tables: impl Iterator<Item = &mut VerifiedTable>,
     ) -> Arc<TablePositions> {
-        let state = self.inbox.link.view().tables;
+        let state = self.tables();
         let mut events = Vec::new();
         for table in tables {
             table.history = TableHistory::of(&state, table.oid);

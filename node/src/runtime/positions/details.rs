@@ -7,10 +7,12 @@ use std::sync::Arc;
 use prost::Message;
 use tidewire_kafka::positions::{
     PositionDetails, PositionParts, catalog_key, close_detail_ranges, open_detail_range, part_key,
-    restriction_key,
+    restriction_key, schema_key,
 };
 use tidewire_proto::position::v1 as pb;
-use tidewire_shared::{Catalog, Fault, RestrictedTables, TableOid, TablePositions, TaskName};
+use tidewire_shared::{
+    Catalog, Fault, RestrictedSchemas, RestrictedTables, TablePositions, TaskName,
+};
 use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 
 /// All details are written again once their ranges have this many offsets for each detail. That
@@ -27,6 +29,7 @@ pub(super) type SendDetail<'a> = &'a mut dyn FnMut(&str, Option<&[u8]>) -> Resul
 pub(crate) struct DetailLog {
     catalog: Arc<Catalog>,
     restricted: Arc<RestrictedTables>,
+    schemas: Arc<RestrictedSchemas>,
     pub(super) parts: PositionParts,
     ranges: Vec<pb::OffsetRange>,
     /// A lower bound for the offsets of all records that are written from now on.
@@ -45,6 +48,7 @@ impl DetailLog {
         if let Some(tables) = tables {
             log.catalog = Arc::clone(&tables.catalog);
             log.restricted = Arc::clone(&tables.restricted);
+            log.schemas = Arc::clone(&tables.restricted_schemas);
         }
         log
     }
@@ -88,6 +92,14 @@ impl DetailLog {
                 });
                 send(restriction_key(position_key, oid), value.as_deref())?;
             }
+            let schemas = &tables.restricted_schemas;
+            for (oid, names) in take_changes(&mut self.schemas, schemas, writes_all) {
+                let value = names.map(|names| {
+                    let restricted_schema = Some(pb::RestrictedSchema::new(oid, names));
+                    pb::PositionRecord { restricted_schema, ..named.clone() }.encode_to_vec()
+                });
+                send(schema_key(position_key, oid), value.as_deref())?;
+            }
         }
 
         if has_written {
@@ -100,7 +112,8 @@ impl DetailLog {
     fn has_long_ranges(&self) -> bool {
         let closed = self.ranges.iter().filter(|range| range.end > 0);
         let offsets: u64 = closed.map(|range| range.end.abs_diff(range.start)).sum();
-        let details = self.parts.len() + self.catalog.len() + self.restricted.len();
+        let details =
+            self.parts.len() + self.catalog.len() + self.restricted.len() + self.schemas.len();
         let allowance =
             if fault_point::is_enabled(SMALL_INPUTS) { 0 } else { QUICKLY_READ_OFFSETS };
         offsets > (details * MAX_OFFSETS_PER_DETAIL + allowance) as u64
@@ -119,21 +132,17 @@ impl DetailLog {
 }
 
 /// Replaces `written` with `now`, and returns the differences, or with `writes_all` every entry. A
-/// removed table has `None`.
-fn take_changes<'a, T: PartialEq>(
-    written: &mut Arc<BTreeMap<TableOid, T>>,
-    now: &'a Arc<BTreeMap<TableOid, T>>,
+/// removed entry has `None`.
+fn take_changes<'a, K: Copy + Ord, T: PartialEq>(
+    written: &mut Arc<BTreeMap<K, T>>,
+    now: &'a Arc<BTreeMap<K, T>>,
     writes_all: bool,
-) -> Vec<(TableOid, Option<&'a T>)> {
+) -> Vec<(K, Option<&'a T>)> {
     if Arc::ptr_eq(written, now) && !writes_all {
         return Vec::new();
     }
     let before = std::mem::replace(written, Arc::clone(now));
-    let removed = before.keys().filter(|table| !now.contains_key(table));
-    let changed =
-        now.iter().filter(|(table, value)| writes_all || before.get(table) != Some(value));
-    removed
-        .map(|table| (*table, None))
-        .chain(changed.map(|(table, value)| (*table, Some(value))))
-        .collect()
+    let removed = before.keys().filter(|oid| !now.contains_key(oid));
+    let changed = now.iter().filter(|(oid, value)| writes_all || before.get(oid) != Some(value));
+    removed.map(|oid| (*oid, None)).chain(changed.map(|(oid, value)| (*oid, Some(value)))).collect()
 }

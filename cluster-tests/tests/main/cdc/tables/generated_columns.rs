@@ -74,6 +74,27 @@ fn generated_column_whose_name_an_ordinary_one_has_taken_reveals_no_hidden_value
 }
 
 #[test]
+fn generated_column_that_an_older_transaction_has_replaced_is_repaired() {
+    let server = dedicated_postgres(V18, &[]);
+    let task = CdcTask::named("generated-older").server(&server).with(DEBEZIUM);
+    let mut task = task.with(SNAPSHOTS).with("objects.0.columns.exclude: [note]").start();
+    task.insert(1..=1);
+    task.catch_up();
+
+    task.pause();
+    task.sql(ADD_COLUMN);
+    let mut migration = task.address.connect().unwrap();
+    migration.batch_execute("BEGIN; SELECT txid_current()").unwrap();
+    task.sql("INSERT INTO t VALUES (2, 'quiet')");
+    migration.batch_execute("ALTER TABLE t DROP loud, ADD loud text; COMMIT").unwrap();
+    task.resume();
+    task.wait_for_log(&["may have replaced a generated one"]);
+    until("the repair corrects the row", || {
+        json_text(task.name()).contains(r#"{"id":2,"loud":null}"#)
+    });
+}
+
+#[test]
 fn column_that_may_be_a_dropped_generated_one_is_repaired_under_its_new_name() {
     let server = dedicated_postgres(V18, &[]);
     let schema = format!("{TABLE}; ALTER TABLE t ADD gone int; ALTER TABLE t DROP gone");

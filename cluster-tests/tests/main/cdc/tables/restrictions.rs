@@ -10,6 +10,7 @@ const EVENTS: &str = "CREATE TABLE events (id int PRIMARY KEY, note text) PARTIT
 const PARTITION: &str = "CREATE TABLE part PARTITION OF events FOR VALUES FROM (0) TO (10);
     INSERT INTO events VALUES (1, 'secret'), (2, 'open')";
 const FILTERED: &str = "objects.1: {tables: [public.events], where: id > 1}";
+const WITHOUT_HR: &str = "objects.0.tables: ['*.*']\nobjects.0.exclude: ['hr.*']";
 const ALL_TABLES: &str = "CREATE PUBLICATION theirs FOR ALL TABLES";
 const THEIRS: &str = "source.publication: {mode: existing, name: theirs}";
 const INSERT_MARKER: &str =
@@ -122,6 +123,31 @@ fn table_that_is_created_and_renamed_during_a_pause_is_not_delivered() {
 
     // A name from before the task restricts nothing.
     wait_for_table(&task, "older", |table| table["state"] == "streaming");
+}
+
+#[test(guarantee = "A rename of its schema does not deliver an excluded table")]
+fn table_is_not_delivered_after_its_schema_is_renamed_during_a_pause() {
+    let mut task = start("renamed-schema", "CREATE SCHEMA hr", WITHOUT_HR);
+    task.pause();
+    task.sql(&SECRETS.replace("secrets", "hr.salaries"));
+    task.sql("ALTER SCHEMA hr RENAME TO people");
+    task.resume();
+    let has_revealed = || json_text(task.name()).contains(r#""secret""#);
+    let reason = "the document excludes hr.salaries";
+    task.wait_for(|status| status["problems"].to_string().contains(reason) || has_revealed());
+    assert!(!has_revealed(), "{}", json_text(task.name()));
+}
+
+#[test]
+fn table_that_only_the_stream_shows_in_a_renamed_schema_is_not_delivered() {
+    let lines = format!("{WITHOUT_HR}\n{THEIRS}");
+    let mut task = start("streamed-schema", &format!("CREATE SCHEMA hr; {ALL_TABLES}"), &lines);
+    task.sql(&format!(
+        "ALTER SCHEMA hr RENAME TO people; {}; INSERT INTO t VALUES (1, 'afterwards')",
+        SECRETS.replace("secrets", "people.salaries")
+    ));
+    until("the transaction is delivered", || json_text(task.name()).contains("afterwards"));
+    assert!(!json_text(task.name()).contains(r#""secret""#), "{}", json_text(task.name()));
 }
 
 #[test]

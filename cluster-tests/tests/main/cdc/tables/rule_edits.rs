@@ -7,9 +7,6 @@ use tidewire_cluster_tests::prelude::*;
 
 use super::{table_status, wait_for_drift, wait_for_table};
 
-const HIDES_NOTE: &str = r"objects.0: {tables: ['public.*'], columns: {excludeMatching: ['public\.t\.note']}}
-    target.createTopics: {enabled: true, partitions: 1}";
-
 /// Returns the rows that compaction would leave.
 fn last_rows(task: &CdcTask) -> Value {
     let records = task.kafka.records(&task.name);
@@ -60,72 +57,17 @@ fn clear_value_that_looks_like_a_digest_is_not_repeated() {
     );
 }
 
-#[test(guarantee = "A copy of a hidden column gets a warning")]
-fn copy_of_a_hidden_column_gets_a_warning() {
-    let mut task = CdcTask::named("shadow-copy").with(CHANGELOG).with(HIDES_NOTE).start();
-    task.catch_up();
-
-    task.sql(
-        "CREATE TABLE _t_new (LIKE t INCLUDING ALL); CREATE TABLE unrelated (code int PRIMARY KEY, note text);
-         ALTER TABLE t ADD note_new text",
-    );
-    assert_mentions(&wait_for_drift(&task, "t", "column_copied").to_string(), &["note_new"]);
-    wait_for_drift(&task, "_t_new", "column_copied");
-    assert_eq!(table_status(&task.status(), "unrelated")["warning"], Value::Null);
-}
-
-#[test]
-fn column_that_cannot_hold_a_hidden_value_gets_no_warning() {
-    let mut task = CdcTask::named("no-copy").with(CHANGELOG).with(HIDES_NOTE).start();
-    task.insert(1..=1);
-    task.catch_up();
-
-    // The copy's warning shows that the task has compared its catalog with the source.
-    task.sql(
-        "ALTER TABLE t ADD note_changed_at timestamptz; CREATE TABLE t_old (LIKE t INCLUDING ALL)",
-    );
-    wait_for_drift(&task, "t_old", "column_copied");
-    assert_eq!(table_status(&task.status(), "t")["warning"], Value::Null);
-}
-
-#[test]
-fn rebuilt_table_gets_a_warning_only_for_a_column_that_is_new() {
-    let schema = format!(
-        "{TABLE}; CREATE TABLE t_model (LIKE t INCLUDING ALL); INSERT INTO t_model VALUES (1, 'a')"
-    );
-    let lines = HIDES_NOTE.replace("columns:", "exclude: [public.tmp], columns:");
-    let mut task =
-        CdcTask::named("rebuilt-model").schema(&schema).with(CHANGELOG).with(&lines).start();
-    task.insert(1..=1);
-    task.catch_up();
-    let rebuild = |columns: &str| {
-        format!(
-            "CREATE TABLE tmp (LIKE t INCLUDING ALL{columns}); INSERT INTO tmp VALUES (2, 'b');
-             DROP TABLE t_model; ALTER TABLE tmp RENAME TO t_model"
-        )
-    };
-
-    // The copy's warning shows that the task has compared its catalog with the source.
-    task.sql(&rebuild(""));
-    task.sql("CREATE TABLE t_old (LIKE t INCLUDING ALL)");
-    wait_for_drift(&task, "t_old", "column_copied");
-    let table = wait_for_table(&task, "t_model", |table| table["state"] == "streaming");
-    assert!(!table.to_string().contains("column_copied"), "{table}");
-
-    task.sql(&rebuild(", note_plain text"));
-    assert_mentions(
-        &wait_for_drift(&task, "t_model", "column_copied").to_string(),
-        &["note_plain"],
-    );
-}
-
 #[test(guarantee = "A warning about revealed values outlasts its table")]
 fn warning_about_revealed_values_outlasts_its_table_until_it_is_dismissed() {
-    let mut task = CdcTask::named("dropped-copy").with(CHANGELOG).with(HIDES_NOTE).start();
+    // The first entry takes the table that the second is meant to mask.
+    let lines = "objects.0: {tables: ['public.t*'], topic: '{database}.{schema}.{table}'}
+        objects.1: {tables: ['public.*_backup'], masks: [{matching: ['.*note'], replace: x}]}
+        target.createTopics: {enabled: true, partitions: 1}";
+    let mut task = CdcTask::named("dropped-copy").with(CHANGELOG).with(lines).start();
     task.insert(1..=1);
     task.catch_up();
     task.sql("CREATE TABLE t_backup (LIKE t INCLUDING ALL); INSERT INTO t_backup TABLE t");
-    wait_for_drift(&task, "t_backup", "column_copied");
+    wait_for_drift(&task, "t_backup", "column_exposed");
     task.catch_up();
 
     task.sql("DROP TABLE t_backup");

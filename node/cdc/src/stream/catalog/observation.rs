@@ -1,12 +1,16 @@
 //! The definitions that the source had at one moment.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_shared::positions::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
-use tidewire_shared::{Catalog, CatalogEntry, Lsn, TableOid};
+use tidewire_shared::positions::table_catalog::{
+    ColumnDefinition, HeldColumn, HiddenColumn, TableDefinition,
+};
+use tidewire_shared::{Catalog, CatalogEntry, Lsn, TableOid, TablePositions};
 
-use super::hidden::{HiddenColumns, NumberedColumn, contains, is_hidden};
+use super::copies::{ColumnReview, TypedColumn};
+use super::hidden::{HiddenColumns, NumberedColumn, contains, is_hidden, logical_type};
 use super::rules::treatment;
 use crate::replication::publication_mark::name_hash;
 use crate::tables::table_rules::TableRule;
@@ -28,6 +32,8 @@ pub struct CatalogObservation {
     pub gone: Vec<TableOid>,
     /// The restricted tables that were dropped.
     pub dropped_restricted: Vec<TableOid>,
+    /// The restricted schemas that were dropped.
+    pub dropped_schemas: Vec<u32>,
     /// The tables whose topics have lost records.
     pub lost_records: Vec<TableOid>,
     /// The tables that have dead letters, each with the reason for its first dead letter, if known.
@@ -41,6 +47,7 @@ impl CatalogObservation {
         self.changed.is_empty()
             && self.gone.is_empty()
             && self.dropped_restricted.is_empty()
+            && self.dropped_schemas.is_empty()
             && self.lost_records.is_empty()
             && self.rejected.is_empty()
     }
@@ -94,8 +101,7 @@ impl ObservedTable {
         let defaulted =
             table.columns.iter().filter(|column| column.default.is_some() || column.not_null);
         let columns: Vec<_> = columns.collect();
-        let hidden =
-            HiddenColumns::new(&Catalog::new(), table.oid, None, &rule, &numbered(&columns)).all();
+        let hidden = hidden_by_name(&rule, &columns);
 
         Self {
             definition: TableDefinition {
@@ -121,9 +127,48 @@ impl ObservedTable {
         }
     }
 
+    /// Returns the columns to hold back of this table, which has this OID.
+    pub(super) fn held_columns(&self, stored: &TablePositions, oid: TableOid) -> Vec<HeldColumn> {
+        // Any other column is generated.
+        let columns = self.definition.columns.iter();
+        let columns: Vec<_> = columns
+            .filter(|column| column.is_delivered || self.rule.hides(&column.name))
+            .map(|column| TypedColumn {
+                name: &column.name,
+                number: Some(column.number),
+                logical_type: logical_type(column),
+            })
+            .collect();
+        ColumnReview { stored, oid, rule: &self.rule, columns: &columns }.held_columns()
+    }
+
+    /// Whether the table has `column`, and the document has neither released nor hidden it.
+    pub(super) fn holds(&self, column: &HeldColumn) -> bool {
+        self.rule.may_hold(&column.name)
+            && self.definition.columns.iter().any(|present| present.name == column.name)
+    }
+
+    /// Returns the table as it is delivered without the `held` columns.
+    pub(super) fn holding(&self, held: &[HeldColumn]) -> Cow<'_, Self> {
+        let Cow::Owned(rule) = self.rule.holding(held) else { return Cow::Borrowed(self) };
+        let mut table = self.clone();
+        for column in &mut table.definition.columns {
+            column.is_delivered &= rule.includes_column(&column.name) == Ok(true);
+            column.treatment = Some(treatment(&rule, &column.name));
+        }
+        table.hidden = hidden_by_name(&rule, &table.definition.columns);
+        table.rule = Arc::new(rule);
+        Cow::Owned(table)
+    }
+
     /// Whether `entry` needs no update.
     #[must_use]
     pub fn matches(&self, entry: &CatalogEntry) -> bool {
+        entry.held_columns.iter().all(|column| self.holds(column))
+            && self.holding(&entry.held_columns).has_description_of(entry)
+    }
+
+    fn has_description_of(&self, entry: &CatalogEntry) -> bool {
         entry.definition.as_ref() == Some(&self.definition)
             && entry.keys == self.keys
             && self.hidden.iter().all(|column| contains(&entry.hidden, column))
@@ -140,6 +185,7 @@ impl ObservedTable {
         one.definition == other.definition
             && one.keys == other.keys
             && one.hidden == other.hidden
+            && one.held_columns == other.held_columns
             && one.occupied == other.occupied
     }
 
@@ -148,7 +194,8 @@ impl ObservedTable {
     /// `columns` then.
     #[must_use]
     pub fn keeps_values_of(&self, entry: &CatalogEntry, columns: &BTreeSet<String>) -> bool {
-        let now = &self.definition;
+        let delivered = self.holding(&entry.held_columns);
+        let now = &delivered.definition;
         entry.definition.as_ref().is_some_and(|before| {
             (&before.files, &before.attached_by) == (&now.files, &now.attached_by)
                 && now.columns.starts_with(&before.columns)
@@ -173,6 +220,11 @@ impl ObservedTable {
         hidden.retain(|hidden| columns.iter().any(|column| column.number == hidden.number));
         hidden
     }
+}
+
+/// Returns the `columns` that `rule` hides under their present names.
+fn hidden_by_name(rule: &TableRule, columns: &[ColumnDefinition]) -> Vec<HiddenColumn> {
+    HiddenColumns::new(&Catalog::new(), TableOid::INVALID, None, rule, &numbered(columns)).all()
 }
 
 fn numbered(columns: &[ColumnDefinition]) -> Vec<NumberedColumn<'_>> {

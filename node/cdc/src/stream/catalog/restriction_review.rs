@@ -3,17 +3,20 @@
 //!
 //! A table is *restricted* under a name if the document excludes, filters or masks that name, and
 //! *narrowed* if it selects the name but filters or masks it. A table *waits* if it is not
-//! delivered because its present name is less restricted than a former one.
+//! delivered because its present name is less restricted than a former one. A new table also has
+//! *inherited* names: those under the former names of its schema, and those of the tables that it
+//! looks like a copy of.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidewire_shared::documents::spec::{MatchError, ObjectRule, TableName, try_filter};
-use tidewire_shared::{Fault, TableOid, TablePositions};
+use tidewire_shared::{Fault, RestrictedTable, TableOid, TablePositions};
 
-use super::UnseenName;
-use super::restrictions::{PossibleNames, SelectedTable, is_narrowed, is_restricted};
+use super::copies::{Originals, column_hashes};
+use super::restrictions::{PossibleNames, SelectedTable, is_excluded, is_narrowed, is_restricted};
+use super::{UnseenName, schemas};
 use crate::tables::objects::ListedTable;
-use crate::tables::table_state::RestrictionChange;
+use crate::tables::table_state::{NameChange, RestrictionChange};
 
 /// One listing of the source's tables, and what the task has stored about them.
 #[derive(Debug)]
@@ -25,7 +28,19 @@ pub struct RestrictionReview<'a> {
     selected: BTreeSet<TableOid>,
     /// The names that some tables had before any listing saw them.
     unseen_names: HashMap<TableOid, UnseenName>,
+    /// The OID of each schema, by its name.
+    schemas: &'a HashMap<String, u32>,
+    /// The names that tables have from their schemas.
+    schema_names: HashMap<TableOid, Vec<TableName>>,
+    /// The tables that an entry would deliver, and that the task has never delivered. A partition
+    /// is represented by its root.
+    new_tables: BTreeSet<TableOid>,
+    /// The names that some of those have from the tables that they look like copies of.
+    copied_names: HashMap<TableOid, Vec<TableName>>,
 }
+
+/// The column names of some tables.
+type ColumnNames = HashMap<TableOid, Vec<String>>;
 
 /// The result of a [`RestrictionReview`].
 #[derive(Clone, Debug, Default)]
@@ -39,6 +54,8 @@ pub struct ReviewedRestrictions {
     pub changes: Vec<RestrictionChange>,
     /// The stored tables that no longer exist. The stream may still have their changes.
     pub dropped: Vec<TableOid>,
+    /// The same for schemas.
+    pub dropped_schemas: Vec<u32>,
 }
 
 impl ReviewedRestrictions {
@@ -51,7 +68,8 @@ impl ReviewedRestrictions {
 
 impl<'a> RestrictionReview<'a> {
     /// Begins a review of `all` tables of the database, of which patterns may match the
-    /// `candidates`.
+    /// `candidates`. The `schemas` must have been listed after the tables, so that a table's schema
+    /// is never among them under an older name.
     ///
     /// # Errors
     /// If an expression cannot be evaluated.
@@ -60,6 +78,7 @@ impl<'a> RestrictionReview<'a> {
         stored: &'a TablePositions,
         all: &'a [ListedTable],
         candidates: &'a [ListedTable],
+        schemas: &'a HashMap<String, u32>,
     ) -> Result<Self, MatchError> {
         let matched =
             try_filter(
@@ -74,8 +93,28 @@ impl<'a> RestrictionReview<'a> {
             .collect();
 
         // DDL can come between the two listings. The task works with the names of the candidates.
-        let tables = all.iter().chain(candidates).map(|table| (table.oid, table)).collect();
-        Ok(Self { rules, stored, tables, selected, unseen_names: HashMap::new() })
+        let tables: BTreeMap<_, _> =
+            all.iter().chain(candidates).map(|table| (table.oid, table)).collect();
+
+        let mut schema_names = HashMap::new();
+        for table in tables.values().filter(|table| !stored.known.contains_key(&table.oid)) {
+            let oid = schemas.get(&table.name.schema);
+            if let Some(schema) = oid.and_then(|oid| stored.restricted_schemas.get(oid)) {
+                schema_names
+                    .insert(table.oid, schemas::names_in_schema(rules, schema, &table.name));
+            }
+        }
+        Ok(Self {
+            rules,
+            stored,
+            new_tables: new_tables(rules, stored, &tables)?,
+            tables,
+            selected,
+            unseen_names: HashMap::new(),
+            schemas,
+            schema_names,
+            copied_names: HashMap::new(),
+        })
     }
 
     /// Adds the names that tables had before any listing saw them. They count as former names until
@@ -85,16 +124,33 @@ impl<'a> RestrictionReview<'a> {
         names.retain(|oid, name| match name {
             _ if self.stored.known.contains_key(oid) => false,
             UnseenName::Known(name) => is_restricted(self.rules, name),
-            UnseenName::Unknown => true,
+            // The task has seen a copy before its migration renamed it.
+            UnseenName::Unknown => {
+                !self.stored.restricted.get(oid).is_some_and(|table| table.is_copy)
+            }
         });
         self.unseen_names = names;
         self
     }
 
-    /// Returns the selected tables that another name restricts. [`Self::finish`] needs their
-    /// columns.
+    /// Returns the tables whose columns [`Self::finish`] needs.
     #[must_use]
-    pub fn moved_tables(&self) -> Vec<TableOid> {
+    pub fn tables_to_describe(&self) -> Vec<TableOid> {
+        let is_new =
+            |table: &ListedTable| hierarchy(table).any(|oid| self.new_tables.contains(&oid));
+        let tables = self.tables.values().filter(|table| {
+            if table.ancestors.is_empty() {
+                is_new(table) || !self.restricting_names(table).is_empty()
+            } else {
+                is_new(table) && self.selected.contains(&table.oid)
+            }
+        });
+        let oids: BTreeSet<_> = tables.map(|table| table.oid).chain(self.moved_tables()).collect();
+        oids.into_iter().collect()
+    }
+
+    /// Returns the selected tables that another name restricts.
+    fn moved_tables(&self) -> Vec<TableOid> {
         let tables = self.selected.iter().map(|oid| self.tables[oid]);
         tables
             .filter(|table| {
@@ -106,16 +162,21 @@ impl<'a> RestrictionReview<'a> {
             .collect()
     }
 
-    /// Ends the review. `columns` has the column names of the [`Self::moved_tables`].
+    /// Ends the review. `columns` has the column names of the [`Self::tables_to_describe`].
     #[must_use]
-    pub fn finish(&self, columns: &HashMap<TableOid, Vec<String>>) -> ReviewedRestrictions {
+    pub fn finish(mut self, columns: &ColumnNames) -> ReviewedRestrictions {
+        self.copied_names = self.find_copies(columns);
+
         let mut reviewed = ReviewedRestrictions::default();
         let possible_names = PossibleNames::new(self.rules, &self.taken_names());
         for oid in self.moved_tables() {
             let table = self.tables[&oid];
-            let columns: Vec<_> =
-                columns.get(&oid).into_iter().flatten().map(String::as_str).collect();
-            let selected = SelectedTable { oid, name: &table.name, columns: &columns };
+            let selected = SelectedTable {
+                is_copy: self.is_copy(table),
+                oid,
+                name: &table.name,
+                columns: &names_of(columns, oid),
+            };
             let ancestors = self.narrowed_ancestors(table);
             let by_ancestors = selected.check_ancestors(self.rules, self.stored, &ancestors);
             match (by_ancestors, self.check_former_names(table, &selected, &possible_names)) {
@@ -132,11 +193,83 @@ impl<'a> RestrictionReview<'a> {
         for table in self.tables.values() {
             let names = self.names_to_store(table, &reviewed);
             let is_waiting = reviewed.waiting.contains_key(&table.oid);
-            reviewed.changes.extend(self.change_to_store(table, &names, is_waiting));
+            reviewed.changes.extend(self.change_to_store(table, &names, is_waiting, columns));
         }
         let stored = self.stored.restricted.keys().copied();
         reviewed.dropped = stored.filter(|oid| !self.tables.contains_key(oid)).collect();
+
+        let stored = &self.stored.restricted_schemas;
+        let replacements = self.replacing_schemas(&reviewed);
+        let changes = schemas::changes_to_store(self.rules, stored, self.schemas, &replacements);
+        reviewed.changes.extend(changes);
+        let listed: BTreeSet<_> = self.schemas.values().collect();
+        reviewed.dropped_schemas =
+            stored.keys().filter(|oid| !listed.contains(oid)).copied().collect();
         reviewed
+    }
+
+    /// Returns the names that the new tables get from the tables that they look like copies of.
+    fn find_copies(&self, columns: &ColumnNames) -> HashMap<TableOid, Vec<TableName>> {
+        if self.new_tables.is_empty() {
+            return HashMap::new();
+        }
+
+        // An original may have been dropped since the last listing, or be new itself.
+        let mut restricted = self.stored.restricted.as_ref().clone();
+        for table in self.tables.values().filter(|table| table.ancestors.is_empty()) {
+            let original = RestrictedTable {
+                name: table.name.clone(),
+                restricted_as: self.restricting_names(table).into_iter().cloned().collect(),
+                is_waiting: false,
+                is_copy: false,
+                columns: column_hashes(names_of(columns, table.oid)),
+            };
+            if !original.restricted_as.is_empty() && !original.columns.is_empty() {
+                restricted.insert(table.oid, original);
+            }
+        }
+        let originals = Originals::new(restricted.iter().map(|(oid, table)| (*oid, table)));
+
+        let mut copies = HashMap::new();
+        for &oid in &self.new_tables {
+            let table = self.tables[&oid];
+            let columns = &names_of(columns, oid);
+            let new = SelectedTable { oid, name: &table.name, columns, is_copy: true };
+            let mut names = originals.names_for(&new, self.rules, self.stored);
+            let former_names = self.former_names(table);
+            names.retain(|name| !former_names.contains(&name));
+            if !names.is_empty() {
+                copies.insert(oid, names);
+            }
+        }
+        copies
+    }
+
+    /// Whether `table` or a table above it has a name because it looks like a copy.
+    fn is_copy(&self, table: &ListedTable) -> bool {
+        hierarchy(table).any(|oid| {
+            self.copied_names.contains_key(&oid)
+                || self.stored.restricted.get(&oid).is_some_and(|stored| stored.is_copy)
+        })
+    }
+
+    /// Returns the schemas with a table that is excluded under a former name of its schema, but is
+    /// delivered because it replaces another.
+    fn replacing_schemas(&self, reviewed: &ReviewedRestrictions) -> Vec<&str> {
+        let mut schemas = Vec::new();
+        for (&oid, names) in &self.schema_names {
+            let name = &self.tables[&oid].name;
+            let table = SelectedTable { oid, name, columns: &[], is_copy: false };
+            if names.iter().any(|former| is_excluded(self.rules, former))
+                && self.selected.contains(&oid)
+                && !reviewed.waiting.contains_key(&oid)
+                && !self.rules.iter().any(|rule| rule.tables.contains(name))
+                && table.has_delivered_name(self.stored)
+            {
+                schemas.push(name.schema.as_str());
+            }
+        }
+        schemas
     }
 
     /// Returns an error if `table` would deliver what the document restricts under a former name.
@@ -206,37 +339,47 @@ impl<'a> RestrictionReview<'a> {
     ) -> Vec<&TableName> {
         let delivered_as = hierarchy(table)
             .find(|oid| self.selected.contains(oid) && !reviewed.waiting.contains_key(oid));
-        let mut names = match delivered_as {
-            Some(oid) => vec![&self.tables[&oid].name],
-            None => [self.former_names(table), self.present_names(table)].concat(),
-        };
+        let Some(oid) = delivered_as else { return self.restricting_names(table) };
+        let name = &self.tables[&oid].name;
+        Vec::from_iter(is_restricted(self.rules, name).then_some(name))
+    }
+
+    /// Returns the former and present names under which the document restricts `table`.
+    fn restricting_names(&self, table: &ListedTable) -> Vec<&TableName> {
+        let mut names = [self.former_names(table), self.present_names(table)].concat();
         names.retain(|name| is_restricted(self.rules, name));
         names
     }
 
-    /// Returns the change that makes the stored state of `table` have `names` and `is_waiting`, or
-    /// `None` if it already has them.
+    /// Returns the change that makes the stored state of `table` have `names`, `is_waiting` and its
+    /// `columns`, or `None` if it already has them.
     fn change_to_store(
         &self,
         table: &ListedTable,
         names: &[&TableName],
         is_waiting: bool,
+        columns: &ColumnNames,
     ) -> Option<RestrictionChange> {
         let stored = self.stored.restricted.get(&table.oid);
         let before = stored.map_or(&[][..], |stored| &stored.restricted_as);
-        let added: Vec<_> =
-            names.iter().copied().filter(|name| !before.contains(name)).cloned().collect();
-        let lifted: Vec<_> = before.iter().filter(|name| !names.contains(name)).cloned().collect();
+        let names: Vec<_> = names.iter().copied().cloned().collect();
+        let names = NameChange::between(&table.name, before, &names);
+        let is_root = table.ancestors.is_empty();
+        let columns =
+            if is_root { column_hashes(names_of(columns, table.oid)) } else { Vec::new() };
 
         let is_outdated = stored.map_or(is_waiting, |stored| {
-            stored.name != table.name || stored.is_waiting != is_waiting
+            stored.name != table.name
+                || stored.is_waiting != is_waiting
+                || stored.columns != columns
         });
-        (is_outdated || !added.is_empty() || !lifted.is_empty()).then(|| RestrictionChange {
-            table: table.oid,
-            name: table.name.clone(),
-            added,
-            lifted,
+        (is_outdated || !names.is_empty()).then(|| RestrictionChange::Table {
+            oid: table.oid,
+            names,
             is_waiting,
+            is_copy: self.is_copy(table),
+            // A table that was dropped after the listing has no columns.
+            columns: (!is_root || !columns.is_empty()).then_some(columns),
         })
     }
 
@@ -245,21 +388,51 @@ impl<'a> RestrictionReview<'a> {
         hierarchy(table).filter_map(|oid| Some(&self.tables.get(&oid)?.name)).collect()
     }
 
-    /// Returns the stored and unseen names of `table` and of the tables above it, except for
-    /// those that still apply.
+    /// Returns the stored, unseen and inherited names of `table` and of the tables above it, except
+    /// for those that still apply.
     fn former_names(&self, table: &ListedTable) -> Vec<&TableName> {
         let stored = hierarchy(table).filter_map(|oid| self.stored.restricted.get(&oid));
         let unseen = hierarchy(table).filter_map(|oid| match self.unseen_names.get(&oid)? {
             UnseenName::Known(name) => Some(name),
             UnseenName::Unknown => None,
         });
+        let inherited = hierarchy(table).flat_map(|oid| {
+            [&self.schema_names, &self.copied_names]
+                .into_iter()
+                .filter_map(move |names| names.get(&oid))
+        });
         let present = self.present_names(table);
         stored
             .flat_map(|stored| &stored.restricted_as)
             .chain(unseen)
+            .chain(inherited.flatten())
             .filter(|name| !present.contains(name))
             .collect()
     }
+}
+
+/// Returns [`RestrictionReview::new_tables`]. They need not be publishable yet, because their
+/// originals may be gone by the time that they are.
+fn new_tables(
+    rules: &[ObjectRule],
+    stored: &TablePositions,
+    tables: &BTreeMap<TableOid, &ListedTable>,
+) -> Result<BTreeSet<TableOid>, MatchError> {
+    let mut matched = BTreeSet::new();
+    let mut delivered = BTreeSet::new();
+    for table in tables.values() {
+        if stored.known.contains_key(&table.oid) || stored.has_records(table.oid) {
+            delivered.extend(hierarchy(table));
+        } else if ObjectRule::index_of(rules, &table.name)?.is_some() {
+            matched.extend(hierarchy(table));
+        }
+    }
+    let is_root = |oid: &TableOid| tables.get(oid).is_some_and(|table| table.ancestors.is_empty());
+    Ok(matched.difference(&delivered).copied().filter(is_root).collect())
+}
+
+fn names_of(columns: &ColumnNames, table: TableOid) -> Vec<&str> {
+    columns.get(&table).into_iter().flatten().map(String::as_str).collect()
 }
 
 /// Returns the OIDs of `table` and of the partitioned tables above it.

@@ -27,6 +27,23 @@ pub(crate) fn is_restricted(rules: &[ObjectRule], name: &TableName) -> bool {
     has_restrictions(rules) && !matches!(Restriction::of(rules, name), Ok(None))
 }
 
+/// Whether the document excludes the table of this name.
+pub(super) fn is_excluded(rules: &[ObjectRule], name: &TableName) -> bool {
+    matches!(Restriction::of(rules, name), Ok(Some(Restriction::Excluded)))
+}
+
+/// Whether the document can restrict a table in the schema of this name.
+pub(super) fn may_restrict_schema(rules: &[ObjectRule], schema: &str) -> bool {
+    let may_match = |patterns: &[TablePattern]| {
+        patterns.iter().any(|pattern| pattern.schema.matches(schema) != Ok(false))
+    };
+    has_patterns(rules)
+        && rules.iter().any(|rule| {
+            let is_listed = rule.tables.iter().any(|table| table.schema == schema);
+            may_match(&rule.exclude) || (narrows(rule) && (is_listed || may_match(&rule.patterns)))
+        })
+}
+
 /// Whether the entry that selects this name filters or masks.
 pub(crate) fn is_narrowed(rules: &[ObjectRule], name: &TableName) -> bool {
     matches!(Restriction::of(rules, name), Ok(Some(Restriction::Narrowed(_))) | Err(_))
@@ -130,6 +147,8 @@ pub(crate) struct SelectedTable<'a> {
     pub(crate) oid: TableOid,
     pub(crate) name: &'a TableName,
     pub(crate) columns: &'a [&'a str],
+    /// Whether it has its other names because it looks like a copy.
+    pub(crate) is_copy: bool,
 }
 
 /// What a table would deliver although the document restricts it under another name, or did
@@ -161,15 +180,17 @@ impl SelectedTable<'_> {
         Ok(())
     }
 
-    /// Like [`Self::check`], for a table that may have had any of the `possible` names.
+    /// Like [`Self::check`], for a table that may have had any of the `possible` names. A table
+    /// that takes a delivered name passes, because every rebuilt table has had another name.
     pub(super) fn check_unknown_name(
         &self,
         rules: &[ObjectRule],
         stored: &TablePositions,
         possible: &PossibleNames<'_>,
     ) -> Result<(), Fault> {
-        if self.check(rules, stored, &possible.exact).is_ok()
-            && !try_any(&possible.of_patterns, |before| self.may_widen(rules, stored, *before))?
+        if self.has_delivered_name(stored)
+            || (self.check(rules, stored, &possible.exact).is_ok()
+                && !try_any(&possible.of_patterns, |before| self.may_widen(rules, *before))?)
         {
             return Ok(());
         }
@@ -227,22 +248,9 @@ impl SelectedTable<'_> {
     }
 
     /// Whether the table would deliver more than `before` allows for some name.
-    fn may_widen(
-        &self,
-        rules: &[ObjectRule],
-        stored: &TablePositions,
-        before: Restriction<'_>,
-    ) -> Result<bool, MatchError> {
-        if !self.has_delivered_name(stored) {
-            let widening =
-                self.compare(rules, before, |rule, column| Ok(Disclosure::least(rule, column)))?;
-            return Ok(widening.is_some());
-        }
-        // An expression such as `.*secret.*` hides every column under some name, and would
-        // otherwise stop each table that dbt rebuilds.
-        let widening =
-            self.compare(rules, before, |rule, column| Disclosure::of(rule, self.name, column))?;
-        Ok(!matches!(widening, None | Some(Widening::ExcludedRows)))
+    fn may_widen(&self, rules: &[ObjectRule], before: Restriction<'_>) -> Result<bool, MatchError> {
+        let least = |rule: &ObjectRule, column: &str| Ok(Disclosure::least(rule, column));
+        Ok(self.compare(rules, before, least)?.is_some())
     }
 
     /// Compares the table's present entry with `before`. `disclosed_before` returns how much of a
@@ -265,7 +273,7 @@ impl SelectedTable<'_> {
     /// Whether the task has delivered a table under this name: another one, or this one before it
     /// was renamed. Tools such as dbt build a table under a temporary name, which the document
     /// excludes, and then swap the names.
-    fn has_delivered_name(&self, stored: &TablePositions) -> bool {
+    pub(super) fn has_delivered_name(&self, stored: &TablePositions) -> bool {
         let name = self.name.to_string();
         let mut delivered =
             stored.catalog.keys().filter(|oid| **oid != self.oid || stored.has_records(**oid));
@@ -274,8 +282,17 @@ impl SelectedTable<'_> {
     }
 
     fn moved(&self, former: &TableName, widening: &Widening<'_>) -> Fault {
-        let origin = format!("is not delivered, because it was {former} or a partition of it");
-        self.fault(&origin, former, widening)
+        if !self.is_copy {
+            let origin = format!("is not delivered, because it was {former} or a partition of it");
+            return self.fault(&origin, former, widening);
+        }
+
+        let origin = format!("is not delivered, because it looks like a copy of {former}");
+        let fault = self.fault(&origin, former, widening);
+        let wait =
+            format!("wait, if a migration is going to rename the table to {former} or to drop it");
+        let remedy = Remedy::from(wait).or(&fault.remedy);
+        fault.remedy(remedy)
     }
 
     /// Describes `widening`. `origin` begins the message, and says how the table is related to the
@@ -300,11 +317,16 @@ impl SelectedTable<'_> {
             ),
             Widening::HiddenColumn(column) => {
                 let quoted = quote_identifier(column);
+                let deliver_values = if self.is_copy {
+                    format!("to deliver the values, list {name} by name in `tables`")
+                } else {
+                    format!("to deliver the values, stop hiding {}.{quoted}", other.quoted())
+                };
                 (
                     format!("it would reveal the hidden column {column} of table {other}"),
                     Remedy::apply(format!("mask or exclude {name}.{quoted} in the same way"))
                         .or(keep_out)
-                        .or(format!("to deliver the values, stop hiding {}.{quoted}", other.quoted())),
+                        .or(deliver_values),
                 )
             }
         };

@@ -17,6 +17,7 @@ use crate::values::facts::TableFacts;
 /// written under a rule that produces other rows or values.
 pub fn compare_rule(table: TableOid, rule: &TableRule, tables: &mut TableStates) {
     let Some(entry) = tables.catalog.get(&table).cloned() else { return };
+    let rule = &*rule.holding(&entry.held_columns);
     let now = digest(rule);
     let holds_rows = entry.has_records && follows_table(rule);
     let values = if holds_rows { value_change(&entry, rule, now) } else { None };

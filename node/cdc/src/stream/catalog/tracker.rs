@@ -3,11 +3,11 @@
 
 use std::collections::HashMap;
 
-use tidewire_shared::positions::table_catalog::RecordLayout;
+use tidewire_shared::positions::table_catalog::{HeldColumn, RecordLayout};
 use tidewire_shared::{CatalogEntry, Drift, DriftCause, Lsn, TableOid, Xid};
 
+use super::CatalogObservation;
 use super::names::add_former_name;
-use super::{CatalogObservation, copies};
 use crate::tables::relation::Relation;
 use crate::tables::table_state::TableStates;
 use crate::values::data_type::money;
@@ -74,21 +74,22 @@ impl CatalogTracker {
 
         // Look for copies before the entries are updated. Otherwise the tables of a first
         // observation would be taken for copies of each other.
-        let mut found = NewDrift::new();
-        for (table, observed) in
-            changed.iter().filter(|(_, observed)| observed.rule.task_hides_any())
-        {
-            let copy = copies::find(tables, *table, observed);
-            found.extend(copy.map(|message| (*table, drift(DriftCause::ColumnCopied, &message))));
-        }
+        let changed: Vec<_> = changed
+            .into_iter()
+            .map(|(table, observed)| (table, observed.held_columns(tables, table), observed))
+            .collect();
 
+        let mut found = NewDrift::new();
         let money_scale = tables.money_scale.unwrap_or(money::C_SCALE);
-        for (table, observed) in changed {
+        for (table, mut held, observed) in changed {
             let Some(entry) = tables.catalog.get(&table) else { continue };
             if self.changed_by.contains_key(&table) {
                 continue;
             }
 
+            // The stream has passed the last change with a column that no longer exists.
+            held.retain(|column| observed.holds(column));
+            let observed = observed.holding(&held).into_owned();
             let mut drift = observed.drift(entry, money_scale);
             // A rewrite needs no warning if the table's snapshot has delivered nothing yet, because
             // the snapshot reads the rewritten table.
@@ -99,6 +100,7 @@ impl CatalogTracker {
 
             let hidden = observed.hidden_columns(&tables.catalog, table);
             tables.describe(table, |entry| observed.update(entry, hidden));
+            tables.hold_columns(table, held);
         }
 
         for table in lost_records {
@@ -167,6 +169,19 @@ impl CatalogTracker {
             found.push((*successor, drift(DriftCause::Replaced, REPLACED)));
         }
         found
+    }
+
+    /// Records the columns that are held back from transaction `xid` on.
+    pub(crate) fn note_held_columns(
+        &mut self,
+        table: TableOid,
+        columns: Vec<HeldColumn>,
+        xid: Xid,
+        tables: &mut TableStates,
+    ) {
+        if tables.hold_columns(table, columns) {
+            self.changed_by.insert(table, xid);
+        }
     }
 
     /// Records that transaction `xid` has a row in this partition.

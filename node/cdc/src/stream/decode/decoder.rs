@@ -12,6 +12,7 @@ mod messages;
 mod needs;
 mod replacement;
 mod restrictions;
+mod review;
 mod snapshot;
 mod transaction;
 mod truncate;
@@ -26,6 +27,7 @@ use tidewire_shared::{Lsn, TableOid, Xid};
 
 pub use self::needs::{DecoderNeed, FeedOutcome, TableLookup, UnresolvedTopic};
 use self::restrictions::SourceName;
+use self::review::RelationReview;
 use self::transaction::IncomingTransaction;
 pub use self::truncate::{TruncateOutcome, TruncatedTable};
 use super::frames::{self, FrameParse, ReplicationFrame};
@@ -532,9 +534,12 @@ impl ChangeDecoder {
         } else {
             SourceName::SinceStartup(&sent_name)
         };
+        let tables = &self.options.tables;
+        RelationReview { tables, relations: &self.relations, tracker: &mut self.tracker }
+            .inherit_names(message);
         let refusal = self.restriction_of(message, source_name);
         if self.must_store_name(message, &sent_name, refusal.is_some()) {
-            restrictions::add_name(&mut self.tracker, message.oid, &sent_name, sent_name.clone());
+            restrictions::store_name(&mut self.tracker, message, &sent_name);
         }
         if let Some(reason) = refusal {
             let warning = self.needs_its_changes(message.oid).then_some(reason);
@@ -543,6 +548,8 @@ impl ChangeDecoder {
         }
 
         let xid = self.open.as_ref().map_or(Xid::INVALID, |open| open.transaction.xid);
+        RelationReview { tables, relations: &self.relations, tracker: &mut self.tracker }
+            .review_streamed_columns(message, xid);
         let catalog = self.tracker.catalog();
         let is_described =
             self.relations.describe(message, &self.options, catalog, at, xid, looked_up)?;

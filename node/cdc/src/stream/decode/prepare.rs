@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 pub(super) use columns::ColumnPolicy;
 pub use columns::encoding_state;
 pub(super) use exposure::{ExposureCheck, check_types};
-pub(super) use generated::{has_ambiguous_column, without_generated};
+pub(super) use generated::{has_ambiguous_column, may_precede_replacement, without_generated};
 pub(super) use keys::{KeyEvidence, RelationKeys};
 use tidewire_shared::documents::spec::{MatchError, TableName, try_filter};
 pub(super) use types::KnownTypes;

@@ -257,6 +257,11 @@ impl Relations {
         self.facts.insert(oid, facts);
     }
 
+    /// The provided metadata of a table that exists, until its Relation message is processed.
+    pub(super) fn facts(&self, oid: TableOid) -> Option<&TableFacts> {
+        self.facts.get(&oid)?.as_ref()
+    }
+
     /// Whether processing `message` will require a catalog lookup.
     pub(super) fn needs_lookup(&self, message: &RelationMessage<'_>, tables: &TaskTables) -> bool {
         let name = message.table_name();
@@ -305,6 +310,7 @@ impl Relations {
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
         let table = facts.as_ref();
+        let rule = rule.holding_stored(catalog, message.oid);
         if self.skip_if_uncertain(message, xid, &rule, table, &options.tables, catalog) {
             return Ok(true);
         }
@@ -413,6 +419,7 @@ impl Relations {
     ) -> Result<Option<IncludedTable>, DecodeError> {
         let name = message.table_name();
         let Some(rule) = tables.rule(&name) else { return Ok(None) };
+        let rule = &*rule.holding_stored(catalog, message.oid);
         let hidden = ExposureCheck { message, rule, facts: Some(facts), catalog }.check(lsn)?;
         self.types
             .remember(facts.columns.iter().map(|column| (column.type_oid, column.base.clone())));

@@ -1,11 +1,13 @@
 //! Translates what a task remembers about its tables to another database. OIDs and attribute
 //! numbers mean nothing there, so tables and columns are matched by name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use tidewire_shared::positions::table_catalog::HiddenColumn;
-use tidewire_shared::{CatalogEntry, DriftCause, RestrictedTables, TableOid, TablePositions};
+use tidewire_shared::{
+    CatalogEntry, DriftCause, RestrictedSchemas, RestrictedTables, TableOid, TablePositions,
+};
 
 use super::SourceTable;
 use crate::stream::catalog::hidden::{merge, still_hidden};
@@ -14,12 +16,14 @@ use crate::tables::relation::RelationPurpose;
 use crate::tables::table_state::{TableEvent, TableStates};
 
 /// Returns the state `before` in terms of the new database. `tables` are the selected tables, and
-/// `listed` all tables, including those that the document excludes.
+/// `listed` all tables, including those that the document excludes. `schemas` has the OID of each
+/// schema.
 #[must_use]
 pub fn carry_over(
     before: &TablePositions,
     tables: &[SourceTable],
     listed: &[ListedTable],
+    schemas: &HashMap<String, u32>,
 ) -> TablePositions {
     let by_name: BTreeMap<_, _> = before
         .catalog
@@ -62,6 +66,7 @@ pub fn carry_over(
         pending: translate(&before.pending),
         catalog: Arc::new(remainders.chain(entries).collect()),
         restricted: Arc::new(carried_restrictions(before, listed)),
+        restricted_schemas: Arc::new(carried_schemas(before, schemas)),
         departed,
         departed_offsets: before.departed_offsets.clone(),
         streamed_events: with_new_oids(&before.streamed_events, &new_oids),
@@ -93,6 +98,11 @@ fn carried_restrictions(before: &TablePositions, tables: &[ListedTable]) -> Rest
         .iter()
         .filter_map(|table| Some((table.oid, (*by_name.get(&table.name)?).clone())))
         .collect()
+}
+
+fn carried_schemas(before: &TablePositions, schemas: &HashMap<String, u32>) -> RestrictedSchemas {
+    let stored = before.restricted_schemas.values();
+    stored.filter_map(|schema| Some((*schemas.get(&schema.name)?, schema.clone()))).collect()
 }
 
 fn with_new_oids<T: Clone>(

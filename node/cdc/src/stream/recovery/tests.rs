@@ -143,7 +143,8 @@ fn columns_that_may_have_been_hidden_stay_hidden_in_another_database() {
         ("users", &["id", "note", "city"], &[3]),
         ("members", &["id", "email", "city"], &[2]),
     ] {
-        let carried = carry_over(&position().tables.unwrap(), &[table(7, name, columns)], &[]);
+        let carried =
+            carry_over(&position().tables.unwrap(), &[table(7, name, columns)], &[], &[].into());
         let hidden =
             Vec::from_iter(carried.catalog[&TableOid(7)].hidden.iter().map(|column| column.number));
         assert_eq!(hidden, expected, "{name} {columns:?}");

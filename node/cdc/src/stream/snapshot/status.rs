@@ -15,6 +15,7 @@ use tidewire_shared::{
 };
 
 use super::{TableRoster, TaskTable};
+use crate::stream::catalog::copies::held_column_fault;
 use crate::values::facts::record_key;
 
 /// How long a table is read before its rate predicts the remaining time.
@@ -271,7 +272,9 @@ impl StatusBoard {
             topic: table.topic.clone(),
             activity: None,
             has_broken_changelog: entry.changelog.is_some_and(|changelog| changelog.is_broken),
-            fault: fault.or_else(|| self.failing.get(&oid).cloned()),
+            fault: fault
+                .or_else(|| self.failing.get(&oid).cloned())
+                .or_else(|| held_column_fault(&table.name, &entry.held_columns)),
             incomplete: self.durable.incomplete.contains(&oid) && !pending,
             snapshot: (pending || owes_rows).then_some(SnapshotProgress {
                 rows,

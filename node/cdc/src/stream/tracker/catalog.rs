@@ -2,7 +2,9 @@
 //! a new warning makes outdated.
 
 use tidewire_shared::documents::spec::Operations;
-use tidewire_shared::positions::table_catalog::{HiddenColumn, PartitionOffsets, RecordLayout};
+use tidewire_shared::positions::table_catalog::{
+    HeldColumn, HiddenColumn, PartitionOffsets, RecordLayout,
+};
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{Catalog, DriftCause, DriftClass, Lsn, TableOid, Xid};
 
@@ -42,6 +44,7 @@ impl TableTracker {
     fn apply_observation(&mut self, mut observation: CatalogObservation) {
         let gone = std::mem::take(&mut observation.gone);
         self.states.forget_restrictions(&observation.dropped_restricted);
+        self.states.forget_schemas(&observation.dropped_schemas);
         for (table, drift) in self.observations.apply(observation, &mut self.states) {
             self.raise(table, drift.cause, &drift.message);
         }
@@ -79,6 +82,16 @@ impl TableTracker {
                 entry.sent_columns = sent;
             });
         }
+    }
+
+    /// Records the columns that are held back from transaction `xid` on.
+    pub(crate) fn note_held_columns(
+        &mut self,
+        table: TableOid,
+        columns: Vec<HeldColumn>,
+        xid: Xid,
+    ) {
+        self.observations.note_held_columns(table, columns, xid, &mut self.states);
     }
 
     pub(crate) fn change_restrictions(&mut self, changes: &[RestrictionChange]) {

@@ -15,6 +15,8 @@ pub struct TableFacts {
     pub name: TableName,
     /// Object id.
     pub oid: TableOid,
+    /// The OID of its schema.
+    pub schema_oid: u32,
     /// `pg_class.relkind`.
     pub kind: RelationKind,
     /// The table whose partition it is.
@@ -75,6 +77,7 @@ impl Default for TableFacts {
         Self {
             name: TableName { schema: String::new(), table: String::new() },
             oid: TableOid::INVALID,
+            schema_oid: 0,
             kind: RelationKind::Table,
             parent: None,
             persistence: 'p',

@@ -1,5 +1,7 @@
 //! Follows restricted tables through renames, moves and detaches.
 
+mod inherited;
+
 use serde_json::json;
 use tidewire_shared::documents::spec::{NamePattern, TablePattern};
 use tidewire_shared::positions::table_catalog::TableInTopic;
@@ -8,13 +10,15 @@ use super::*;
 use crate::tables::table_state::TableStates;
 
 fn name(table: &str) -> TableName {
-    TableName { schema: "public".into(), table: table.into() }
+    let (schema, table) = table.split_once('.').unwrap_or(("public", table));
+    TableName { schema: schema.into(), table: table.into() }
 }
 
 fn glob(table: &str) -> TablePattern {
+    let TableName { schema, table } = name(table);
     TablePattern {
-        schema: NamePattern::Exact("public".into()),
-        table: NamePattern::name_or_glob(table),
+        schema: NamePattern::name_or_glob(&schema),
+        table: NamePattern::name_or_glob(&table),
     }
 }
 
@@ -39,6 +43,9 @@ struct Task {
     state: TableStates,
     selects_leaves: bool,
     unseen_names: HashMap<TableOid, UnseenName>,
+    schemas: HashMap<String, u32>,
+    /// The columns of the tables that have others than `id` and `email`.
+    columns: HashMap<u32, &'static str>,
     exposed: Vec<String>,
 }
 
@@ -49,12 +56,14 @@ impl Task {
             state: TableStates::default(),
             selects_leaves: false,
             unseen_names: HashMap::new(),
+            schemas: [("public".into(), 1)].into(),
+            columns: HashMap::new(),
             exposed: Vec::new(),
         }
     }
 
-    /// Reviews tables with the columns `id` and `email`, each given by OID, name and ancestors.
-    /// Returns the names of those that are held back.
+    /// Reviews tables, each given by OID, name and ancestors. Returns the names of those that are
+    /// held back.
     fn review(&mut self, tables: &[(u32, &str, &[u32])]) -> Vec<String> {
         let listed: Vec<_> = tables
             .iter()
@@ -71,16 +80,20 @@ impl Task {
         candidates.retain(|table| !excluded.contains(&table.name));
         candidates.retain(|table| !(self.selects_leaves && table.is_partitioned));
 
-        let review = RestrictionReview::new(&self.rules, &self.state, &listed, &candidates)
-            .unwrap()
-            .with_unseen_names(self.unseen_names.clone());
-        let moved = review.moved_tables().into_iter();
-        let reviewed =
-            review.finish(&moved.map(|oid| (oid, vec!["id".into(), "email".into()])).collect());
+        let review =
+            RestrictionReview::new(&self.rules, &self.state, &listed, &candidates, &self.schemas)
+                .unwrap()
+                .with_unseen_names(self.unseen_names.clone());
+        let columns = review.tables_to_describe().into_iter().map(|oid| {
+            let names = self.columns.get(&oid.0).unwrap_or(&"id email");
+            (oid, names.split(' ').map(str::to_owned).collect())
+        });
+        let reviewed = review.finish(&columns.collect());
         self.exposed =
             reviewed.exposed_partitions.iter().map(|(_, fault)| fault.to_string()).collect();
         self.state.change_restrictions(&reviewed.changes);
         self.state.forget_restrictions(&reviewed.dropped);
+        self.state.forget_schemas(&reviewed.dropped_schemas);
         listed
             .into_iter()
             .filter(|table| reviewed.holds_back(table))

@@ -6,9 +6,10 @@ use tidewire_shared::{DriftCause, TableOid};
 
 use super::super::relations::RelationEntry;
 use super::ChangeDecoder;
+use crate::stream::catalog::copies::column_hashes;
 use crate::stream::catalog::restrictions::{SelectedTable, is_restricted};
 use crate::stream::tracker::TableTracker;
-use crate::tables::table_state::RestrictionChange;
+use crate::tables::table_state::{NameChange, RestrictionChange};
 use crate::values::pgoutput::RelationMessage;
 
 /// The name that a table had in the source when its rows were written or read. The pipeline
@@ -19,23 +20,44 @@ pub(super) enum SourceName<'a> {
     SinceStartup(&'a TableName),
 }
 
-/// Adds a name that restricts `table`. A stored table keeps its own name, because the stream can be
-/// older than the last listing.
-pub(super) fn add_name(
+/// What the stream shows of one table's restrictions.
+#[derive(Default)]
+pub(super) struct StreamedNames {
+    pub(super) names: Vec<TableName>,
+    pub(super) is_copy: bool,
+    pub(super) columns: Option<Vec<u32>>,
+}
+
+impl StreamedNames {
+    /// Adds the names to those that restrict the table `oid`. A stored table keeps its own name and
+    /// columns, because the stream can be older than the last listing.
+    pub(super) fn store(self, tracker: &mut TableTracker, oid: TableOid, name: &TableName) {
+        let stored = tracker.tables().restricted.get(&oid);
+        let present = stored.map_or(name, |stored| &stored.name).clone();
+        let change = RestrictionChange::Table {
+            oid,
+            names: NameChange { present, added: self.names, lifted: Vec::new() },
+            is_waiting: stored.is_some_and(|stored| stored.is_waiting),
+            is_copy: self.is_copy,
+            columns: if stored.is_none() { self.columns } else { None },
+        };
+        tracker.change_restrictions(&[change]);
+    }
+}
+
+/// Records that the table in `message` has had the restricted name `actual`.
+pub(super) fn store_name(
     tracker: &mut TableTracker,
-    table: TableOid,
-    name: &TableName,
-    restricted_as: TableName,
+    message: &RelationMessage<'_>,
+    actual: &TableName,
 ) {
-    let stored = tracker.tables().restricted.get(&table);
-    let change = RestrictionChange {
-        table,
-        name: stored.map_or(name, |stored| &stored.name).clone(),
-        added: vec![restricted_as],
-        lifted: Vec::new(),
-        is_waiting: stored.is_some_and(|stored| stored.is_waiting),
-    };
-    tracker.change_restrictions(&[change]);
+    let columns = Some(column_hashes(column_names(message)));
+    let streamed = StreamedNames { names: vec![actual.clone()], is_copy: false, columns };
+    streamed.store(tracker, message.oid, actual);
+}
+
+pub(super) fn column_names<'m>(message: &RelationMessage<'m>) -> Vec<&'m str> {
+    message.columns.iter().map(|column| column.name).collect()
 }
 
 impl ChangeDecoder {
@@ -52,7 +74,9 @@ impl ChangeDecoder {
             && !is_chunk
             && is_restricted(self.options.tables.rules(), &root.relation.name)
         {
-            add_name(&mut self.tracker, partition, name, root.relation.name.clone());
+            let names = vec![root.relation.name.clone()];
+            let streamed = StreamedNames { names, ..StreamedNames::default() };
+            streamed.store(&mut self.tracker, partition, name);
         }
     }
 
@@ -65,15 +89,15 @@ impl ChangeDecoder {
     ) -> Option<String> {
         let rules = self.options.tables.rules();
         let stored = self.tracker.tables();
-        let columns: Vec<_> = message.columns.iter().map(|column| column.name).collect();
-        let table =
-            SelectedTable { oid: message.oid, name: &message.table_name(), columns: &columns };
+        let restricted = stored.restricted.get(&message.oid);
+        let table = SelectedTable {
+            oid: message.oid,
+            name: &message.table_name(),
+            columns: &column_names(message),
+            is_copy: restricted.is_some_and(|stored| stored.is_copy),
+        };
 
-        let former_names = stored
-            .restricted
-            .get(&message.oid)
-            .into_iter()
-            .flat_map(|stored| &stored.restricted_as);
+        let former_names = restricted.into_iter().flat_map(|stored| &stored.restricted_as);
         let checked = table.check(rules, stored, former_names).and_then(|()| match source_name {
             SourceName::BeforeStartup(name) => table.check(rules, stored, [name]),
             SourceName::SinceStartup(name) if name != table.name => table.check_name(rules, name),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Catalog, Lsn, TableOid, TablePositions, Xid};
 
 use super::super::relations::{IncludedTable, Relations};
@@ -9,6 +10,7 @@ use super::super::{DecodeError, rows};
 use super::catalog::{ChangeLocation, note_definition};
 use super::changelog::set_old_row;
 use super::changes::push;
+use super::review::RelationReview;
 use super::{ChangeDecoder, IncomingTransaction};
 use crate::stream::batch::ChangeBatch;
 use crate::stream::snapshot::{Chunk, ChunkKind, NeighbourKeys, RepairRecord, TableShape};
@@ -18,7 +20,7 @@ use crate::tables::table_state::TableEvent;
 use crate::values::change::{
     ChangeOperation, SnapshotPlace, SourceChange, Transaction, TransactionKind,
 };
-use crate::values::pgoutput::TupleCursor;
+use crate::values::pgoutput::{RelationMessage, TupleCursor};
 
 /// The table that snapshot rows were last decoded for.
 #[derive(Debug)]
@@ -81,7 +83,17 @@ impl ChangeDecoder {
         let is_lookup = matches!(chunk.kind, ChunkKind::Lookup(_));
         let mut open =
             self.snapshot_transaction(chunk, self.tracker.merger.begun_at().unwrap_or(self.lsn));
-        let mut table = self.take_snapshot_table(Arc::clone(&chunk.shape), xid)?;
+        let shape = Arc::clone(&chunk.shape);
+        // `xid` is the snapshot's `xmax`, so the newest transaction that the rows can contain is
+        // the one before it.
+        let last_xid = Xid(xid.0.wrapping_sub(1));
+        if self.snapshot_table.as_ref().is_none_or(|last| !Arc::ptr_eq(&last.shape, &shape)) {
+            let name = self.published_name(&shape);
+            let tables = &self.options.tables;
+            RelationReview { tables, relations: &self.relations, tracker: &mut self.tracker }
+                .hold_copied_columns(&message_under(&shape, &name), Some(&shape.facts), last_xid);
+        }
+        let mut table = self.take_snapshot_table(shape, xid)?;
 
         // The tracker is moved out, because it calls closures that borrow the decoder.
         let mut tracker = std::mem::take(&mut self.tracker);
@@ -102,10 +114,7 @@ impl ChangeDecoder {
         if batch.changes.len() > first
             && let Some(table) = table.included.as_mut()
         {
-            // `xid` is the snapshot's `xmax`, so the newest transaction that the rows can contain
-            // is the one before it.
-            let record =
-                ChangeLocation { xid: Xid(xid.0.wrapping_sub(1)), lsn: open.transaction.final_lsn };
+            let record = ChangeLocation { xid: last_xid, lsn: open.transaction.final_lsn };
             note_definition(record, table, &self.options, &mut tracker, batch);
         }
         self.tracker = tracker;
@@ -225,12 +234,8 @@ impl ChangeDecoder {
         {
             return Ok(cached);
         }
-        let mut message = shape.message();
-        let published = self.options.names.get(&message.oid).cloned();
-        if let Some(name) = &published {
-            message.schema = &name.schema;
-            message.name = &name.table;
-        }
+        let name = self.published_name(&shape);
+        let message = message_under(&shape, &name);
         if self.refuses_read_rows(&message, &shape.facts.name) {
             return Ok(SnapshotTable { shape, included: None });
         }
@@ -245,6 +250,11 @@ impl ChangeDecoder {
             xid,
         )?;
         Ok(SnapshotTable { shape, included })
+    }
+
+    /// Returns the name that the table had at the pipeline's startup.
+    fn published_name(&self, shape: &TableShape) -> TableName {
+        self.options.names.get(&shape.facts.oid).unwrap_or(&shape.facts.name).clone()
     }
 
     /// Appends one record of a repair to `batch`. Returns whether the record was appended.
@@ -313,6 +323,10 @@ impl ChangeDecoder {
         }
         Ok(())
     }
+}
+
+fn message_under<'a>(shape: &'a TableShape, name: &'a TableName) -> RelationMessage<'a> {
+    RelationMessage { schema: &name.schema, name: &name.table, ..shape.message() }
 }
 
 /// Marks the first and last rows of an initial snapshot. `is_first` is whether `rows` begin their

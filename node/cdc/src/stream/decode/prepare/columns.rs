@@ -63,9 +63,16 @@ fn has_delivered_rowid(entry: &CatalogEntry) -> bool {
 /// values.
 #[must_use]
 pub fn encoding_state(tables: &TablePositions) -> Arc<TablePositions> {
-    let with_rowid = tables.catalog.iter().filter(|(_, entry)| has_delivered_rowid(entry));
-    let layouts = with_rowid.map(|(oid, entry)| {
-        (*oid, Arc::new(CatalogEntry { layout: entry.layout.clone(), ..CatalogEntry::default() }))
+    let entries = tables.catalog.iter();
+    let entries =
+        entries.filter(|(_, entry)| has_delivered_rowid(entry) || !entry.held_columns.is_empty());
+    let layouts = entries.map(|(oid, entry)| {
+        let entry = CatalogEntry {
+            layout: entry.layout.clone(),
+            held_columns: entry.held_columns.clone(),
+            ..CatalogEntry::default()
+        };
+        (*oid, Arc::new(entry))
     });
     let catalog = Arc::new(layouts.collect());
     Arc::new(TablePositions {

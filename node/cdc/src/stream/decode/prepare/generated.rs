@@ -67,7 +67,23 @@ pub(in crate::stream::decode) fn has_ambiguous_column(
     let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
     let Some(table) = table else { return definition.is_none() };
     may_have_renamed_column(message, table, definition)
-        || may_have_replaced_column(message, xid, rule, table, definition)
+        || may_have_replaced_column(message, rule, table, definition, |drop| !drop.precedes(xid))
+}
+
+/// Like [`has_ambiguous_column`], for a column that an older transaction than `xid` has replaced.
+/// `message` usually follows that DDL. It precedes the DDL if that has waited for `xid`.
+pub(in crate::stream::decode) fn may_precede_replacement(
+    message: &RelationMessage<'_>,
+    xid: Xid,
+    tables: &TaskTables,
+    rule: &TableRule,
+    table: &TableFacts,
+    catalog: &Catalog,
+) -> bool {
+    let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
+    tables.omits_generated()
+        && hides_any_column(message, rule)
+        && may_have_replaced_column(message, rule, table, definition, |drop| drop.precedes(xid))
 }
 
 /// Whether a column that counts as dropped may have been renamed instead.
@@ -88,19 +104,19 @@ fn may_have_renamed_column(
 }
 
 /// Whether a column of `message` may be a generated one that has been dropped since, and whose name
-/// a new ordinary column has taken.
+/// a new ordinary column has taken. `counts` selects the transactions whose drops are considered.
 fn may_have_replaced_column(
     message: &RelationMessage<'_>,
-    xid: Xid,
     rule: &TableRule,
     table: &TableFacts,
     definition: Option<&TableDefinition>,
+    counts: impl Fn(Xid) -> bool,
 ) -> bool {
     let defined = definition.map_or(&[][..], |definition| &definition.columns);
     let first_suspect = table
         .recent_drops
         .iter()
-        .filter(|(_, dropped_by)| !dropped_by.precedes(xid))
+        .filter(|(_, dropped_by)| counts(*dropped_by))
         .map(|(number, _)| *number)
         .find(|number| {
             // Of the known columns, only a generated one is selected by the rule and not delivered.

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use crate::tables::relation::{ColumnDetail, RelationColumn};
-use crate::values::data_type::{DROPPED_TYPE, built_in, money, oracle};
+use crate::values::data_type::{DROPPED_TYPE, LogicalType, built_in, money, oracle};
 use crate::values::facts::{ColumnFacts, TableFacts, TypeFacts};
 use crate::values::pgoutput::RelationMessageColumn;
 
@@ -98,6 +98,12 @@ impl KnownTypes {
                 mask: None,
             },
         }
+    }
+
+    /// Classifies the base type of `oid`.
+    pub(crate) fn logical_type(&self, oid: u32) -> LogicalType {
+        let base = self.base(oid);
+        LogicalType::of(base.oid, base.kind, &base.name)
     }
 
     /// The base type of `oid`, under the name that it had when the change was written.

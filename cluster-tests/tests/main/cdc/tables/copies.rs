@@ -1,0 +1,144 @@
+//! Migrations that copy a restricted table or a hidden column.
+
+use tidewire_cluster_tests::prelude::*;
+
+use super::{assert_matches, table_status, wait_for_table};
+use crate::cdc::support::{DEBEZIUM, json_text};
+
+const CUSTOMERS: &str = "CREATE TABLE customers (id int PRIMARY KEY, city text, email text);
+    INSERT INTO customers VALUES (1, 'Oslo', 'secret'), (2, 'Lima', 'secret')";
+const COPY: &str = "CREATE TABLE customers_new (LIKE customers INCLUDING ALL, tier int DEFAULT 7);
+    INSERT INTO customers_new SELECT * FROM customers";
+const COPY_COLUMN: &str = "ALTER TABLE customers ADD email_new text; UPDATE customers SET email_new = email, city = 'Rome'";
+const MASKED: &str = r"objects.0.masks: [{matching: ['public\.customers\.email'], replace: '*'}]";
+const ALL_TABLES: &str = "CREATE PUBLICATION theirs FOR ALL TABLES";
+const THEIRS: &str = "source.publication: {mode: existing, name: theirs}";
+
+/// Starts a task that sends all tables to the topic of its name, and waits for its snapshot.
+fn start(name: &str, schema: &str, lines: &str) -> CdcTask {
+    let schema = format!("{TABLE}; {CUSTOMERS}; {schema}");
+    let task = CdcTask::named(name).schema(&schema).with(DEBEZIUM).with(
+        "objects.0.tables: ['public.*']
+         snapshot: {mode: initial, onDrift: repair}
+         target.createTopics: {enabled: true, partitions: 1}",
+    );
+    let task = task.with(lines).start();
+    task.catch_up();
+    task
+}
+
+fn has_revealed(task: &CdcTask) -> bool {
+    json_text(task.name()).contains(r#""secret""#)
+}
+
+/// Waits until the task has a problem that gives this `reason`.
+#[track_caller]
+fn assert_held_back(task: &CdcTask, reason: &str) {
+    let status = task
+        .wait_for(|status| status["problems"].to_string().contains(reason) || has_revealed(task));
+    assert!(!has_revealed(task), "{}", json_text(task.name()));
+    assert_eq!(status["health"], "degraded");
+}
+
+/// Waits until the topic has `text` and the task is healthy.
+#[track_caller]
+fn assert_recovers(task: &CdcTask, text: &str) {
+    until("the new rows are delivered", || json_text(task.name()).contains(text));
+    task.wait_for(|status| status["health"] == "healthy" && status["problemCount"] == 0);
+    assert!(!has_revealed(task), "{}", json_text(task.name()));
+}
+
+#[test(guarantee = "A copy of a masked table is held back, and can replace that table")]
+fn copy_of_a_masked_table_is_held_back_until_it_is_swapped_in() {
+    let mut task = start("copied-table", "", MASKED);
+    task.sql(COPY);
+    assert_held_back(&task, "looks like a copy of public.customers");
+
+    task.sql("DROP TABLE customers; ALTER TABLE customers_new RENAME TO customers");
+    task.sql("ALTER INDEX customers_new_pkey RENAME TO customers_pkey");
+    assert_recovers(&task, r#""email":"*","tier":7"#);
+    assert_matches(&task, "--table public.customers");
+}
+
+#[test]
+fn copy_of_an_excluded_table_is_released_by_its_name() {
+    let mut task = start("copied-excluded", "", "objects.0.exclude: [public.customers]");
+    task.pause();
+    task.sql(COPY);
+    task.sql("DROP TABLE customers");
+    task.resume();
+    assert_held_back(&task, "looks like a copy of public.customers");
+
+    task.update("objects.0.tables: ['public.*', public.customers_new]");
+    until("the document releases the table", || has_revealed(&task));
+    task.wait_healthy();
+}
+
+#[test]
+fn copy_that_only_the_stream_shows_is_not_delivered() {
+    let mut task = start("copied-unlisted", ALL_TABLES, &format!("{MASKED}\n{THEIRS}"));
+    task.pause();
+    task.sql(COPY);
+    task.sql("DROP TABLE customers_new; INSERT INTO t VALUES (1, 'afterwards')");
+    task.resume();
+    assert_recovers(&task, "afterwards");
+}
+
+#[test(guarantee = "A copy of a masked column is held back, and can replace that column")]
+fn copy_of_a_masked_column_is_held_back_until_it_is_swapped_in() {
+    let mut task = start("copied-column", "", MASKED);
+    task.sql(COPY_COLUMN);
+    assert_held_back(&task, "column email_new is held back");
+    assert_mentions(&json_text(task.name()), &[r#"{"id":1,"city":"Rome","email":"*"}"#]);
+    assert_matches(&task, "--table public.customers");
+
+    // The hold is stored with the position, and applies to snapshots.
+    task.pause();
+    task.resume();
+    task.run("snapshot --table public.customers --wait");
+    assert_held_back(&task, "column email_new is held back");
+
+    task.sql("ALTER TABLE customers RENAME email TO email_old; ALTER TABLE customers RENAME email_new TO email");
+    task.sql("UPDATE customers SET city = 'Kyiv'");
+    assert_held_back(&task, "column email_old is held back");
+    task.sql("ALTER TABLE customers DROP email_old");
+    assert_recovers(&task, r#"{"id":1,"city":"Kyiv","email":"*"}"#);
+}
+
+#[test]
+fn column_of_a_listed_table_is_copied_and_swapped_during_a_pause() {
+    let lines = "objects.0.tables: [public.customers]
+        objects.0.masks: [{columns: [email], replace: '*'}]";
+    let mut task = start("swapped-column", "", lines);
+    task.pause();
+    task.sql(COPY_COLUMN);
+    task.sql("ALTER TABLE customers DROP email; ALTER TABLE customers RENAME email_new TO email");
+    task.sql("UPDATE customers SET city = 'Kyiv'");
+    task.resume();
+    assert_recovers(&task, r#"{"id":1,"city":"Kyiv","email":"*"}"#);
+}
+
+#[test]
+fn edit_that_names_a_held_column_releases_it() {
+    let mut task = start("released-column", "", MASKED);
+    task.sql(COPY_COLUMN);
+    assert_held_back(&task, "rename.columns");
+
+    task.update("objects.0.rename: {columns: {email_new: email_new}}");
+    until("a repair delivers the column", || has_revealed(&task));
+    task.wait_for(|status| status["health"] == "healthy" && status["problemCount"] == 0);
+}
+
+#[test]
+fn other_new_tables_and_columns_are_delivered() {
+    let mut task = start("no-copies", "", MASKED);
+    task.sql(
+        "ALTER TABLE customers ADD email_changed_at date; UPDATE customers SET email_changed_at = 'epoch';
+         CREATE TABLE customers_notes (id int PRIMARY KEY, customer_id int, note text);
+         CREATE TABLE shops (id int PRIMARY KEY, email text); INSERT INTO shops VALUES (1, 'public')",
+    );
+    wait_for_table(&task, "customers_notes", |table| table["state"] == "streaming");
+    assert_recovers(&task, r#""email":"public""#);
+    assert_mentions(&json_text(task.name()), &[r#""email_changed_at":0"#]);
+    assert_eq!(table_status(&task.status(), "customers")["error"], Value::Null);
+}

@@ -1,0 +1,113 @@
+//! Examines a new table, and the new columns of any table, before their first row is decoded.
+
+use tidewire_shared::documents::spec::ObjectRule;
+use tidewire_shared::{DriftCause, Xid};
+
+use super::super::prepare;
+use super::super::relations::Relations;
+use super::restrictions::{StreamedNames, column_names};
+use crate::stream::catalog::copies::{ColumnReview, Originals, TypedColumn, column_hashes};
+use crate::stream::catalog::restrictions::{SelectedTable, has_restrictions};
+use crate::stream::catalog::schemas::names_in_schema;
+use crate::stream::tracker::TableTracker;
+use crate::tables::table_rules::{TableMatch, TaskTables};
+use crate::values::facts::TableFacts;
+use crate::values::pgoutput::RelationMessage;
+
+/// Stores in the tracker what must be held back of a table.
+pub(super) struct RelationReview<'a> {
+    pub(super) tables: &'a TaskTables,
+    pub(super) relations: &'a Relations,
+    pub(super) tracker: &'a mut TableTracker,
+}
+
+impl RelationReview<'_> {
+    /// Stores the names that a new table gets from its schema, and from the tables that it looks
+    /// like a copy of. A publication of the user has such a table before any listing does.
+    pub(super) fn inherit_names(&mut self, message: &RelationMessage<'_>) {
+        let oid = message.oid;
+        let name = &message.table_name();
+        let rules = self.tables.rules();
+        let stored = self.tracker.tables();
+        let is_new = !stored.known.contains_key(&oid) && !stored.has_records(oid);
+        if !is_new || !has_restrictions(rules) || matches!(ObjectRule::find(rules, name), Ok(None))
+        {
+            return;
+        }
+
+        // The table's schema is known once the table has been looked up, unless it was dropped.
+        let schema_oid = self.relations.facts(oid).map(|table| table.schema_oid);
+        let schemas = stored.restricted_schemas.iter();
+        let mut names: Vec<_> = schemas
+            .filter(|(oid, schema)| Some(**oid) == schema_oid || schema.name == name.schema)
+            .flat_map(|(_, schema)| names_in_schema(rules, schema, name))
+            .collect();
+
+        let columns = &column_names(message);
+        let mut is_copy = false;
+        if !stored.restricted.contains_key(&oid) {
+            let originals =
+                Originals::new(stored.restricted.iter().map(|(oid, table)| (*oid, table)));
+            let table = SelectedTable { oid, name, columns, is_copy: true };
+            let copied = originals.names_for(&table, rules, stored);
+            is_copy = !copied.is_empty();
+            names.extend(copied);
+        }
+        if !names.is_empty() {
+            let columns = Some(column_hashes(columns.iter().copied()));
+            StreamedNames { names, is_copy, columns }.store(self.tracker, oid, name);
+        }
+    }
+
+    /// Examines the columns of a Relation message of transaction `xid`. Does nothing until the
+    /// table has been looked up.
+    pub(super) fn review_streamed_columns(&mut self, message: &RelationMessage<'_>, xid: Xid) {
+        let tables = self.tables;
+        let Ok(TableMatch::Included(rule)) = tables.match_table(&message.table_name()) else {
+            return;
+        };
+        if !rule.task_hides_any() || self.relations.needs_lookup(message, tables) {
+            return;
+        }
+
+        let facts = self.relations.facts(message.oid).cloned();
+        let catalog = self.tracker.catalog();
+        if let Some(table) = &facts
+            && prepare::may_precede_replacement(message, xid, tables, &rule, table, catalog)
+        {
+            let reason = "a new column may have replaced a generated one of the same name";
+            self.tracker.raise(message.oid, DriftCause::ColumnChanged, reason);
+        }
+        self.hold_copied_columns(message, facts.as_ref(), xid);
+    }
+
+    /// Holds back the columns of `message` that look like copies of hidden ones, from transaction
+    /// `xid` on. `facts` is `None` if the table has been dropped.
+    pub(super) fn hold_copied_columns(
+        &mut self,
+        message: &RelationMessage<'_>,
+        facts: Option<&TableFacts>,
+        xid: Xid,
+    ) {
+        let tables = self.tables;
+        let Ok(TableMatch::Included(rule)) = tables.match_table(&message.table_name()) else {
+            return;
+        };
+        let stored = self.tracker.tables();
+        let deliverable =
+            prepare::without_generated(message, tables, &rule, facts, &stored.catalog);
+        let number = |name: &str| {
+            let mut present = facts?.numbered_columns();
+            present.find(|(_, column)| column.name == name).map(|(number, _)| number)
+        };
+        let columns = deliverable.columns.iter().map(|column| TypedColumn {
+            name: column.name,
+            number: number(column.name),
+            logical_type: self.relations.types.logical_type(column.type_oid),
+        });
+
+        let columns = &columns.collect::<Vec<_>>();
+        let held = ColumnReview { stored, oid: message.oid, rule: &rule, columns }.held_columns();
+        self.tracker.note_held_columns(message.oid, held, xid);
+    }
+}
