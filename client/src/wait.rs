@@ -31,6 +31,9 @@ pub enum WaitCondition {
     /// Everything committed at the source before the wait began is durable at the target, no
     /// snapshot is pending, and no selected table or topic is held back.
     CaughtUp,
+    /// Like [`Self::CaughtUp`], but only for the tables that the task delivers. A slot release
+    /// waits for this, and no request can name it.
+    Drained,
     /// No snapshot of a published table is pending.
     SnapshotsDone,
     /// The task has applied its latest snapshot or repair request, although the work may not be
@@ -44,7 +47,7 @@ impl WaitCondition {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Phase(phase) => phase.as_str(),
-            Self::CaughtUp => "caught-up",
+            Self::CaughtUp | Self::Drained => "caught-up",
             Self::SnapshotsDone => "snapshots-done",
             Self::RequestsApplied => "requests-applied",
         }
@@ -99,10 +102,10 @@ impl TaskWait {
     pub fn update(&mut self, task: &pb::Task) -> pb::WaitTaskResponse {
         let done = match self.condition {
             WaitCondition::Phase(phase) => task.is(phase),
-            WaitCondition::CaughtUp => {
+            WaitCondition::CaughtUp | WaitCondition::Drained => {
                 self.catch_up.is_reached(task)
                     && snapshots_done(task, true)
-                    && held_back(task).is_none()
+                    && self.held_back(task).is_none()
             }
             WaitCondition::SnapshotsDone => snapshots_done(task, false),
             WaitCondition::RequestsApplied => {
@@ -173,7 +176,8 @@ impl TaskWait {
     }
 
     fn is_catching_up(&self, task: &pb::Task) -> bool {
-        self.condition == WaitCondition::CaughtUp && task.is(Phase::Synchronizing)
+        matches!(self.condition, WaitCondition::CaughtUp | WaitCondition::Drained)
+            && task.is(Phase::Synchronizing)
     }
 
     /// Names the first thing that keeps the task from meeting the condition, or returns an empty
@@ -187,7 +191,7 @@ impl TaskWait {
             && let Some(snapshots) = pending_snapshots(task)
         {
             snapshots
-        } else if let Some(object) = held_back(task) {
+        } else if let Some(object) = self.held_back(task) {
             object
         } else if self.is_catching_up(task) {
             self.catch_up.pending()
@@ -195,24 +199,37 @@ impl TaskWait {
             String::new()
         }
     }
-}
 
-/// Names a selected table or topic that the task does not deliver, if there is one.
-fn held_back(task: &pb::Task) -> Option<String> {
-    let mut topic_problems = reports(task).flat_map(|report| &report.topic_problems);
-    let paused =
-        task.held_topics.keys().filter(|topic| task.hold(topic) != Some(TopicHold::CutOver));
-    let mut tables = reports(task).flat_map(|report| &report.tables);
+    /// Names a selected table or topic that the task does not deliver, if there is one.
+    fn held_back(&self, task: &pb::Task) -> Option<String> {
+        if self.condition == WaitCondition::Drained {
+            return None;
+        }
 
-    if let Some(problem) = topic_problems.find(|problem| problem.blocked) {
-        Some(format!("topic {} is blocked", problem.topic))
-    } else if let Some(topic) = paused.min() {
-        Some(format!("topic {topic} is paused"))
-    } else if let Some(problem) = task.problems.iter().find(|problem| holds_back_data(problem)) {
-        Some(format!("{}: {}", problem.object, problem.message))
-    } else {
-        let table = tables.find(|table| table.state() == TableState::Waiting)?;
-        Some(format!("table {} is waiting", table.name))
+        // A topic stays paused after it has left the task or the source.
+        let is_selected = |topic: &str| {
+            self.catch_up
+                .end()
+                .is_none_or(|end| end.partitions.iter().any(|end| end.topic == topic))
+        };
+        let mut topic_problems = reports(task).flat_map(|report| &report.topic_problems);
+        let paused = task
+            .held_topics
+            .keys()
+            .filter(|topic| task.hold(topic) != Some(TopicHold::CutOver) && is_selected(topic));
+        let mut tables = reports(task).flat_map(|report| &report.tables);
+
+        if let Some(problem) = topic_problems.find(|problem| problem.blocked) {
+            Some(format!("topic {} is blocked", problem.topic))
+        } else if let Some(topic) = paused.min() {
+            Some(format!("topic {topic} is paused"))
+        } else if let Some(problem) = task.problems.iter().find(|problem| holds_back_data(problem))
+        {
+            Some(format!("{}: {}", problem.object, problem.message))
+        } else {
+            let table = tables.find(|table| table.state() == TableState::Waiting)?;
+            Some(format!("table {} is waiting", table.name))
+        }
     }
 }
 
@@ -262,6 +279,7 @@ fn pending_snapshots(task: &pb::Task) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use tidewire_proto::position::v1::PartitionEnd;
     use tidewire_proto::task::v1::{Problem, ShardReport, TableReport, TopicProblem};
     use tidewire_shared::status::precheck::CheckResult;
 
@@ -297,7 +315,8 @@ mod tests {
         change(&mut task);
         let mut wait = TaskWait::new(WaitCondition::CaughtUp);
         wait.update(&task);
-        wait.set_end(&task, Ok(SourceEnd { lsn: 9, ..Default::default() }));
+        let partitions = vec![PartitionEnd { topic: "t".into(), ..Default::default() }];
+        wait.set_end(&task, Ok(SourceEnd { lsn: 9, partitions, ..Default::default() }));
         let update = wait.update(&task);
         assert!(wait.check(&task).is_ok(), "the wait continues");
         (!update.done).then_some(update.pending)
@@ -341,6 +360,20 @@ mod tests {
         let pending =
             pending_after(|task| task.held_topics = [("t".into(), "paused".into())].into());
         assert_eq!(pending.unwrap(), "topic t is paused");
+
+        let removed = [("removed".into(), "paused".into())];
+        assert_eq!(pending_after(|task| task.held_topics = removed.into()), None);
+    }
+
+    #[test]
+    fn slot_release_does_not_wait_for_a_table_that_is_held_back() {
+        let mut task = task_at(9);
+        let table = TableReport { state: TableState::Waiting.into(), ..Default::default() };
+        report_of(&mut task).tables.push(table);
+        let mut wait = TaskWait::new(WaitCondition::Drained);
+        wait.update(&task);
+        wait.set_end(&task, Ok(SourceEnd { lsn: 9, ..Default::default() }));
+        assert!(wait.update(&task).done);
     }
 
     #[test]

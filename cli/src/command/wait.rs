@@ -55,7 +55,7 @@ pub(super) async fn until(
         };
 
     let aim = match condition {
-        WaitCondition::Phase(_) | WaitCondition::CaughtUp => {
+        WaitCondition::Phase(_) | WaitCondition::CaughtUp | WaitCondition::Drained => {
             &format!("become {}", condition.as_str())
         }
         WaitCondition::SnapshotsDone => "finish its snapshots",

@@ -171,7 +171,7 @@ fn task(name: &str, phase: &str) -> pb::Task {
 }
 
 /// Returns a task that has yet to see its snapshot request at the first poll, takes the snapshot at
-/// the next two, and is done from the fourth.
+/// the next two, and is done from the fourth. Its other table is locked until the fifth.
 fn loading(poll: usize) -> pb::Task {
     let progress =
         wire::SnapshotProgress { rows: 40, estimated_rows: Some(100), remaining_ms: None };
@@ -195,10 +195,12 @@ fn loading(poll: usize) -> pb::Task {
         state: state.into(),
         ..wire::TableReport::default()
     };
-    let tables = vec![
-        wire::TableReport { snapshot, ..table(1, "public.a", state) },
-        wire::TableReport { fault: Some(fault), ..table(2, "public.b", wire::TableState::Waiting) },
-    ];
+    let other = if poll < 5 {
+        wire::TableReport { fault: Some(fault), ..table(2, "public.b", wire::TableState::Waiting) }
+    } else {
+        table(2, "public.b", wire::TableState::Streaming)
+    };
+    let tables = vec![wire::TableReport { snapshot, ..table(1, "public.a", state) }, other];
     let snapshot_request = if poll > 1 { 9 } else { 0 };
     let report =
         Some(wire::ShardReport { tables, snapshot_request, ..wire::ShardReport::default() });

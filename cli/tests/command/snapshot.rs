@@ -15,10 +15,13 @@ fn run(line: &str) -> (Output, usize) {
 
 #[test]
 fn waits_end_after_the_snapshot_and_print_progress_and_errors_once() {
-    for line in ["task snapshot loading --table a --wait", "task wait loading --for caught-up"] {
+    // Only the second command waits for the locked table too.
+    for (line, expected_polls) in
+        [("task snapshot loading --table a --wait", 4), ("task wait loading --for caught-up", 5)]
+    {
         let (output, polls) = run(line);
         let text = stderr(&output);
-        assert_eq!((code(&output), polls), (0, 4), "{line}: {text}");
+        assert_eq!((code(&output), polls), (0, expected_polls), "{line}: {text}");
         let expected = "warning: table public.b is waiting: is locked by process 7; fix: end it\n\
                         snapshot of public.a: 40 rows, 40%; 0 of 1 tables done\n";
         assert!(text.ends_with(expected) && text.matches("warning").count() == 1, "{text}");

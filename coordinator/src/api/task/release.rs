@@ -111,7 +111,7 @@ async fn catch_up_and_drop(
         Some(Err(rejection)) => return Err(error::rejected(rejection)),
         Some(Ok(_)) => None,
         None => {
-            let proof = progress.until(WaitCondition::CaughtUp).await?;
+            let proof = progress.until(WaitCondition::Drained).await?;
             let pause_id = pause_id(request_id, slot_owner(&leader.handle().state(), id, object)?)?;
             let pause = CommandKind::SetDesired { task: id.clone(), action: TaskAction::Pause };
             propose(leader, pause_id, pause, object).await?;
