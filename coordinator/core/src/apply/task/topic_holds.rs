@@ -31,7 +31,7 @@ pub(crate) fn apply(
     for topic in topics {
         let previous_hold = holds.remove(topic);
         check_transition(&name, topic, previous_hold, hold)?;
-        if is_stopped_by_cutover(previous_hold) && !is_stopped_by_cutover(hold) {
+        if previous_hold == Some(TopicHold::CutOver) && !is_stopped_by_cutover(hold) {
             reopened.insert(topic.clone());
         }
         if let Some(hold) = hold {
