@@ -7,6 +7,7 @@ use super::columns::JsonColumns;
 use super::partitioner::{Partitioner, key_hash};
 use super::row::OutputRow;
 use super::{EncodedBatch, EncodedRecord, columns, json, text};
+use crate::values::change::RowDefect;
 use crate::values::hash;
 
 /// Bytes reserved in each record for JSON punctuation, field names and numbers.
@@ -49,8 +50,11 @@ impl DeadLetterWriter {
         let min_bytes = usize::try_from(DeadLetterTopic::MIN_RECORD_BYTES).unwrap_or(usize::MAX);
         let max_bytes = self.record_bytes.max(min_bytes);
 
+        // A row for which `where` cannot be evaluated may be one that it hides.
+        let may_be_hidden = rejected.change.defect.is_some_and(RowDefect::prevents_filtering);
         let mut key = Vec::new();
-        if self.partitioner.record_key == RecordKey::Json
+        if !may_be_hidden
+            && self.partitioner.record_key == RecordKey::Json
             && self.partitioner.check_key(rejected.relation, image).is_ok()
         {
             JsonColumns::key(rejected.relation).write_key(&mut key, image);
@@ -59,7 +63,7 @@ impl DeadLetterWriter {
         let key = Some(key).filter(|key| (1..max_bytes / 4).contains(&key.len()));
 
         let head = self.head(rejected, hash, reason);
-        let row = row(rejected);
+        let row = if may_be_hidden { b"{}".to_vec() } else { row(rejected) };
         let overhead = key.as_ref().map_or(0, Vec::len) + head.len() + ENVELOPE_BYTES;
         // Escaping JSON text at most doubles its size.
         let parts = parts(&row, max_bytes.saturating_sub(overhead) / 2);

@@ -64,7 +64,7 @@ impl TypeClass {
     pub(super) fn compare(self, left: &str, right: &str) -> Option<Ordering> {
         match self {
             Self::Exact => exact(left, right),
-            Self::NumberAsText => exact(left.trim_end_matches(' '), right.trim_end_matches(' ')),
+            Self::NumberAsText => exact(finite(left)?, finite(right)?),
             Self::Float4 => Some(floats(float4(left)?, float4(right)?)),
             Self::Float8 => Some(floats(float8(left)?, float8(right)?)),
             Self::Padded => Some(left.trim_end_matches(' ').cmp(right.trim_end_matches(' '))),
@@ -113,6 +113,12 @@ fn exact(left: &str, right: &str) -> Option<Ordering> {
         // The signs differ, and the negative number is the smaller one.
         (left, right) => right.cmp(&left),
     })
+}
+
+/// Returns text without its padding, unless it spells an infinity or NaN.
+fn finite(text: &str) -> Option<&str> {
+    let text = text.trim_end_matches(' ');
+    (special_value_rank(text) == 0).then_some(text)
 }
 
 /// Orders the infinities and NaN around the finite numbers, whose rank is 0.

@@ -235,10 +235,8 @@ fn row_with_undecidable_filter_is_dead_lettered() {
         letter("DELETE"),
     ];
     assert_eq!(summaries(&out), expected);
-    let third = &json_of(&out)[3];
-    let old = json!({"id": "3", "note": "a", "amount": "2"});
-    let new = json!({"id": "3", "note": "\\xe9", "amount": "2"});
-    assert_eq!(row_of(&[third]), json!({"old": old, "new": new}), "both rows are complete");
+    assert_eq!(row_of(&[&json_of(&out)[3]]), json!({}), "the filter may hide the row");
+    assert_eq!(keys(&out)[3], None);
     assert_eq!((out.counters.dead_letters, out.counters.filtered), (4, 1));
 
     // Without a dead-letter topic, the task stops.
