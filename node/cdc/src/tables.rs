@@ -8,6 +8,7 @@
 
 pub mod changelog;
 pub mod filter;
+pub(crate) mod name_words;
 pub mod objects;
 pub mod relation;
 pub mod table_rules;

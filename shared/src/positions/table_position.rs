@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::positions::lsn::Lsn;
 use crate::positions::table_catalog::{
-    Catalog, Changelog, ComparisonState, PartitionOffsets, TableDefinition, TableInTopic,
+    Catalog, Changelog, ComparisonState, PartitionOffsets, TableInTopic,
 };
 use crate::status::drift::{DriftCause, DriftClass, Repair};
 use crate::{RestrictedSchemas, RestrictedTables, TableOid, TopicVerdict};
@@ -94,19 +94,6 @@ impl TablePositions {
     #[must_use]
     pub fn is_unread(&self, table: TableOid) -> bool {
         self.pending.contains(&table) && !self.has_records(table)
-    }
-
-    /// Returns the delivered columns of `table` whose names contain that of a hidden column of any
-    /// table.
-    #[must_use]
-    pub fn columns_like_hidden_ones(&self, table: &TableDefinition) -> Vec<String> {
-        let hidden = self.catalog.values().flat_map(|entry| &entry.hidden);
-        let hidden: BTreeSet<_> = hidden.map(|column| column.name.as_str()).collect();
-        let delivered = table.columns.iter().filter(|column| column.is_delivered);
-        delivered
-            .filter(|column| hidden.iter().any(|name| column.name.contains(name)))
-            .map(|column| column.name.clone())
-            .collect()
     }
 
     /// Returns how far the delivery of a table's existing rows has come.

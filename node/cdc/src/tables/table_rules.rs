@@ -34,7 +34,7 @@ pub struct TableRule {
     /// The columns to replicate.
     pub columns: ColumnChoice,
     /// The columns that are left out although `columns` selects them; see [`Self::holding`].
-    held_columns: Vec<String>,
+    pub(crate) held_columns: Vec<HeldColumn>,
     /// The row filter, if any.
     pub filter: Option<FilterCondition>,
     /// The text of that filter.
@@ -98,7 +98,7 @@ impl TableRule {
     pub(crate) fn holding(&self, held: &[HeldColumn]) -> Cow<'_, Self> {
         let mut rule = Cow::Borrowed(self);
         for column in held.iter().filter(|column| self.may_hold(&column.name)) {
-            rule.to_mut().held_columns.push(column.name.clone());
+            rule.to_mut().held_columns.push(column.clone());
         }
         rule
     }
@@ -143,7 +143,7 @@ impl TableRule {
     /// # Errors
     /// If an expression cannot be evaluated.
     pub fn includes_column(&self, column: &str) -> Result<bool, MatchError> {
-        let is_held = self.held_columns.iter().any(|name| name == column);
+        let is_held = self.held_columns.iter().any(|held| held.name == column);
         Ok(!is_held && self.columns.selects(&self.table, column)?)
     }
 

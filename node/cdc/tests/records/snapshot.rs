@@ -434,12 +434,13 @@ fn excluded_column_is_not_delivered_under_a_new_name() {
         ..HiddenColumn::default()
     }];
     let entry = CatalogEntry { hidden, ..CatalogEntry::default() };
-    let catalog = [(task.table.oid, entry.into())].into();
-    ChangeDecoder::check_shape(&tables, &catalog, &task.chunk(&["1 1 a"])).expect("as before");
+    let catalog = Arc::new([(task.table.oid, entry.into())].into());
+    let stored = TablePositions { catalog, ..TablePositions::default() };
+    ChangeDecoder::check_shape(&tables, &stored, &task.chunk(&["1 1 a"])).expect("as before");
     task.table.columns[2].name = "renamed".to_owned();
     let chunk = task.chunk(&["2 2 b"]);
-    let error = ChangeDecoder::check_shape(&tables, &catalog, &chunk).expect_err("refused");
+    let error = ChangeDecoder::check_shape(&tables, &stored, &chunk).expect_err("refused");
     assert!(error.message.contains("doc appears to have been renamed"), "{error}");
     let revealing = TaskTables::new(&self::rules(&[("public", "t", "t")])).expect("rules");
-    ChangeDecoder::check_shape(&revealing, &catalog, &chunk).expect("the document has changed");
+    ChangeDecoder::check_shape(&revealing, &stored, &chunk).expect("the document has changed");
 }

@@ -55,7 +55,7 @@ impl TableListing {
         problem::of_tables(ProblemKind::ColumnExposed, faults)
     }
 
-    /// Returns the tables that wait because the document restricts a former name, or their original.
+    /// Returns the tables that wait because the document restricts a former name or an original.
     pub(crate) fn restricted_tables(&self) -> Vec<UnpublishedTable> {
         let waiting = self.restrictions.waiting.iter();
         waiting

@@ -130,6 +130,25 @@ fn edit_that_names_a_held_column_releases_it() {
 }
 
 #[test]
+fn table_whose_key_is_held_back_stops_no_other_table() {
+    let mut task = start("held-key", "", MASKED);
+    // The task relates a new table only to one whose definition it has stored.
+    task.sql(COPY_COLUMN);
+    assert_held_back(&task, "column email_new is held back");
+    task.sql("ALTER TABLE customers DROP email_new");
+    task.wait_healthy();
+
+    task.sql(
+        "CREATE TABLE customers_invites (email text PRIMARY KEY, day date, sender int);
+         INSERT INTO customers_invites VALUES ('secret')",
+    );
+    assert_held_back(&task, "column email is held back");
+    task.sql("INSERT INTO customers_invites VALUES ('secret too'); INSERT INTO t VALUES (1, 'afterwards')");
+    until("the other tables continue", || json_text(task.name()).contains("afterwards"));
+    assert!(!json_text(task.name()).contains("secret"), "{}", json_text(task.name()));
+}
+
+#[test]
 fn other_new_tables_and_columns_are_delivered() {
     let mut task = start("no-copies", "", MASKED);
     task.sql(

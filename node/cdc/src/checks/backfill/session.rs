@@ -275,7 +275,7 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
 
     /// Counts a chunk against the rate limit. Fails if decoding it would stop the other tables.
     pub(super) fn accept(&mut self, chunk: &Chunk) -> Result<(), Fault> {
-        ChangeDecoder::check_shape(self.settings.rules, &self.tables().catalog, chunk).map_err(
+        ChangeDecoder::check_shape(self.settings.rules, &self.tables(), chunk).map_err(
             |error| Fault { object: format!("table {}", chunk.shape.facts.name), ..error.into() },
         )?;
 

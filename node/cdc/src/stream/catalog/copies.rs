@@ -5,7 +5,6 @@
 
 mod columns;
 mod tables;
-mod words;
 
 pub(crate) use columns::{ColumnReview, TypedColumn, held_column_fault};
 pub(crate) use tables::{Originals, column_hashes};

@@ -5,6 +5,7 @@ mod alignment;
 mod columns;
 mod exposure;
 mod generated;
+mod held;
 mod keys;
 mod types;
 
@@ -14,6 +15,7 @@ pub(super) use columns::ColumnPolicy;
 pub use columns::encoding_state;
 pub(super) use exposure::{ExposureCheck, check_types};
 pub(super) use generated::{has_ambiguous_column, may_precede_replacement, without_generated};
+pub(super) use held::{check_held_keys, held_columns};
 pub(super) use keys::{KeyEvidence, RelationKeys};
 use tidewire_shared::documents::spec::{MatchError, TableName, try_filter};
 pub(super) use types::KnownTypes;

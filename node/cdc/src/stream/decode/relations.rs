@@ -443,6 +443,7 @@ impl Relations {
         hidden: &[HiddenColumn],
         policy: ColumnPolicy<'_>,
     ) -> Result<IncludedTable, InapplicableRule> {
+        prepare::check_held_keys(rule, &keys)?;
         let included =
             |message: &RelationMessage<'_>, keys, key_only| -> Result<_, InapplicableRule> {
                 let (relation, selection) =

@@ -1,13 +1,15 @@
 //! Stores the names under which the document restricts each table and schema, and the columns that
 //! are held back.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::positions::table_catalog::HeldColumn;
+use tidewire_shared::positions::table_catalog::{HeldColumn, TableDefinition};
 use tidewire_shared::{RestrictedSchema, RestrictedTable, TableOid};
 
 use super::TableStates;
+use crate::tables::name_words::NameWords;
 
 /// The most names that are stored for one table or schema, so that a job which keeps renaming it
 /// cannot grow its record. The oldest names stay.
@@ -136,6 +138,19 @@ impl TableStates {
                 Arc::make_mut(&mut self.stored_mut().restricted_schemas).remove(schema);
             }
         }
+    }
+
+    /// Returns the delivered columns of `table` whose names contain that of a hidden column of any
+    /// table.
+    pub(super) fn columns_like_hidden_ones(&self, table: &TableDefinition) -> Vec<String> {
+        let hidden = self.catalog.values().flat_map(|entry| &entry.hidden);
+        let hidden: BTreeSet<_> = hidden.map(|column| column.name.as_str()).collect();
+        let hidden: BTreeSet<_> = hidden.into_iter().map(NameWords::of).collect();
+        let delivered = table.columns.iter().filter(|column| column.is_delivered);
+        delivered
+            .filter(|column| NameWords::of(&column.name).parts().any(|part| hidden.contains(&part)))
+            .map(|column| column.name.clone())
+            .collect()
     }
 
     /// Sets the columns of `table` that are held back. Returns whether they have changed, which

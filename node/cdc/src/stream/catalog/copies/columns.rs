@@ -9,8 +9,8 @@ use tidewire_shared::positions::table_catalog::{HeldColumn, TableDefinition};
 use tidewire_shared::{CatalogEntry, Fault, FaultKind, Remedy, TableOid, TablePositions};
 
 use super::tables::MIN_COMMON_COLUMNS;
-use super::words::{NameMatch, NameWords};
 use crate::stream::catalog::hidden::logical_type;
+use crate::tables::name_words::{NameMatch, NameWords};
 use crate::tables::table_rules::TableRule;
 use crate::values::data_type::LogicalType;
 
@@ -63,11 +63,15 @@ impl ColumnReview<'_> {
         for column in &new {
             let original =
                 self.own_original(column).or_else(|| self.foreign_original(column, &related));
-            held.extend(original.map(|original| HeldColumn {
-                name: column.name.to_owned(),
-                original: original.name.to_owned(),
-                original_table: original.table,
-            }));
+            if let Some(original) = original
+                && !self.is_known_from_predecessor(column.name)
+            {
+                held.push(HeldColumn {
+                    name: column.name.to_owned(),
+                    original: original.name.to_owned(),
+                    original_table: original.table,
+                });
+            }
         }
         held
     }
@@ -76,7 +80,7 @@ impl ColumnReview<'_> {
         self.stored.catalog.get(&self.oid).map(|entry| &**entry)
     }
 
-    /// Returns the stored columns that no edit has released. A renamed one is held under both names.
+    /// Returns the stored columns that no edit has released. A renamed one has both names.
     fn still_held(&self) -> Vec<HeldColumn> {
         let Some(entry) = self.entry() else { return Vec::new() };
         let mut held = Vec::new();
@@ -99,21 +103,22 @@ impl ColumnReview<'_> {
         held
     }
 
-    /// Whether the task has already seen the column, in this table or in an earlier one of its name.
+    /// Whether the task has already seen the column in this table.
     fn is_known(&self, column: &TypedColumn<'_>) -> bool {
-        let definition = self.entry().and_then(|entry| entry.definition.as_ref());
-        let is_defined = match definition {
-            Some(definition) => definition.columns.iter().any(|known| {
-                known.name == column.name
-                    || (known.is_delivered
-                        && Some(known.number) == column.number
-                        && !self.rule.hides(&known.name))
-            }),
-            None => self.predecessor_has_delivered(column.name),
+        let Some(CatalogEntry { definition, layout, has_records, .. }) = self.entry() else {
+            return false;
         };
-        let layout = self.entry().and_then(|entry| entry.layout.as_ref());
+        // The position of an `at_least_once` task has had no room for this table's columns.
+        if *has_records && definition.is_none() && layout.is_none() {
+            return true;
+        }
+
+        let mut defined = definition.iter().flat_map(|definition| &definition.columns);
         let mut fields = layout.iter().flat_map(|layout| &layout.columns);
-        is_defined || fields.any(|field| field.name == self.rule.out_column(column.name))
+        defined.any(|known| {
+            let is_renamed = known.is_delivered && Some(known.number) == column.number;
+            known.name == column.name || (is_renamed && !self.rule.hides(&known.name))
+        }) || fields.any(|field| field.name == self.rule.out_column(column.name))
     }
 
     /// Whether the task has seen any columns under the table's name, so that others are new.
@@ -134,7 +139,12 @@ impl ColumnReview<'_> {
         entries.flat_map(|entry| &entry.definition)
     }
 
-    fn predecessor_has_delivered(&self, column: &str) -> bool {
+    /// Whether the table has no definition yet, and an earlier one of its name has delivered
+    /// `column`.
+    fn is_known_from_predecessor(&self, column: &str) -> bool {
+        if self.entry().is_some_and(|entry| entry.definition.is_some()) {
+            return false;
+        }
         let name = self.rule.table.to_string();
         let former = self.stored.former_tables.iter().filter(|former| former.table == name);
         former.flat_map(|former| &former.similar_columns).any(|similar| similar == column)
@@ -168,11 +178,6 @@ impl ColumnReview<'_> {
     /// Returns the tables with hidden columns whose names are part of this table's, or all of whose
     /// columns this table has.
     fn related_tables(&self) -> Vec<&CatalogEntry> {
-        // To list a new table by name is the decision to deliver it as it is.
-        if self.rule.is_listed() && !self.has_known_columns() {
-            return Vec::new();
-        }
-
         let words = NameWords::of(&self.rule.table.table);
         let is_related = |other: &TableDefinition| {
             (other.columns.len() >= MIN_COMMON_COLUMNS && self.has_all_columns_of(other))
@@ -181,7 +186,14 @@ impl ColumnReview<'_> {
         };
         let others = self.stored.catalog.iter().filter(|(oid, _)| **oid != self.oid);
         let hiding = others.map(|(_, entry)| &**entry).filter(|entry| !entry.hidden.is_empty());
-        hiding.filter(|entry| entry.definition.as_ref().is_some_and(is_related)).collect()
+        let related: Vec<_> =
+            hiding.filter(|entry| entry.definition.as_ref().is_some_and(is_related)).collect();
+
+        // To list a new table by name is the decision to deliver it as it is.
+        if !related.is_empty() && self.rule.is_listed() && !self.has_known_columns() {
+            return Vec::new();
+        }
+        related
     }
 
     /// Returns the hidden column of one of the `related` tables that `column` looks like a copy of.

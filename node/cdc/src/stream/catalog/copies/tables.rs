@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use tidewire_shared::documents::spec::{ObjectRule, TableName};
 use tidewire_shared::{RestrictedTable, TableOid, TablePositions};
 
-use super::words::{NameMatch, NameWords};
 use crate::replication::publication_mark::name_hash;
 use crate::stream::catalog::restrictions::SelectedTable;
+use crate::tables::name_words::{NameMatch, NameWords};
 
 /// The number of columns that a table needs for its copies to be recognized by their columns alone.
 /// A table with fewer columns can have all of them in common with another table by chance.
@@ -53,10 +53,6 @@ impl<'a> Originals<'a> {
         rules: &[ObjectRule],
         stored: &TablePositions,
     ) -> Vec<TableName> {
-        // The document selects the name of a delivered table on purpose.
-        if table.has_delivered_name(stored) {
-            return Vec::new();
-        }
         let words = NameWords::of(&table.name.table);
         let columns = column_hashes(table.columns.iter().copied());
 
@@ -65,8 +61,14 @@ impl<'a> Originals<'a> {
         // columns therefore say nothing about a table that the first listing finds, or that is like
         // a delivered one.
         let is_first_listing = stored.known.is_empty() && stored.restricted.is_empty();
-        if !is_first_listing && !has_delivered_twin(table, &columns, rules, stored) {
-            originals.extend(self.shaped_like(&words, &columns));
+        let similar =
+            if is_first_listing { Vec::new() } else { self.shaped_like(&words, &columns) };
+        if !similar.is_empty() && !has_delivered_twin(table, &columns, rules, stored) {
+            originals.extend(similar);
+        }
+        // The document selects the name of a delivered table on purpose.
+        if originals.is_empty() || table.has_delivered_name(stored) {
+            return Vec::new();
         }
 
         let others = originals.into_iter().filter(|(oid, _)| *oid != table.oid);

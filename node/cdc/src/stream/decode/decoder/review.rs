@@ -6,7 +6,7 @@ use tidewire_shared::{DriftCause, Xid};
 use super::super::prepare;
 use super::super::relations::Relations;
 use super::restrictions::{StreamedNames, column_names};
-use crate::stream::catalog::copies::{ColumnReview, Originals, TypedColumn, column_hashes};
+use crate::stream::catalog::copies::{Originals, column_hashes};
 use crate::stream::catalog::restrictions::{SelectedTable, has_restrictions};
 use crate::stream::catalog::schemas::names_in_schema;
 use crate::stream::tracker::TableTracker;
@@ -94,20 +94,8 @@ impl RelationReview<'_> {
             return;
         };
         let stored = self.tracker.tables();
-        let deliverable =
-            prepare::without_generated(message, tables, &rule, facts, &stored.catalog);
-        let number = |name: &str| {
-            let mut present = facts?.numbered_columns();
-            present.find(|(_, column)| column.name == name).map(|(number, _)| number)
-        };
-        let columns = deliverable.columns.iter().map(|column| TypedColumn {
-            name: column.name,
-            number: number(column.name),
-            logical_type: self.relations.types.logical_type(column.type_oid),
-        });
-
-        let columns = &columns.collect::<Vec<_>>();
-        let held = ColumnReview { stored, oid: message.oid, rule: &rule, columns }.held_columns();
+        let types = &self.relations.types;
+        let held = prepare::held_columns(message, tables, &rule, facts, types, stored);
         self.tracker.note_held_columns(message.oid, held, xid);
     }
 }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::{Catalog, Lsn, TableOid, TablePositions, Xid};
+use tidewire_shared::{Lsn, TableOid, TablePositions, Xid};
 
 use super::super::relations::{IncludedTable, Relations};
-use super::super::{DecodeError, rows};
+use super::super::{DecodeError, prepare, rows};
 use super::catalog::{ChangeLocation, note_definition};
 use super::changelog::set_old_row;
 use super::changes::push;
@@ -16,7 +16,7 @@ use crate::stream::batch::ChangeBatch;
 use crate::stream::snapshot::{Chunk, ChunkKind, NeighbourKeys, RepairRecord, TableShape};
 use crate::stream::tracker::TableTracker;
 use crate::tables::table_rules::TaskTables;
-use crate::tables::table_state::TableEvent;
+use crate::tables::table_state::{TableEvent, TableStates};
 use crate::values::change::{
     ChangeOperation, SnapshotPlace, SourceChange, Transaction, TransactionKind,
 };
@@ -198,13 +198,25 @@ impl ChangeDecoder {
     /// The error with which [`Self::emit_snapshot`] would stop the stream.
     pub fn check_shape(
         tables: &TaskTables,
-        catalog: &Catalog,
+        stored: &TablePositions,
         chunk: &Chunk,
     ) -> Result<(), DecodeError> {
         let shape = &chunk.shape;
+        let message = &shape.message();
+        let Some(rule) = tables.rule(&shape.facts.name) else { return Ok(()) };
+
+        let mut relations = Relations::default();
+        let facts = Some(&shape.facts);
+        let held = prepare::held_columns(message, tables, rule, facts, &relations.types, stored);
+        let mut state = TableStates::new(TablePositions {
+            catalog: Arc::clone(&stored.catalog),
+            ..TablePositions::default()
+        });
+        state.hold_columns(message.oid, held);
+
         let xid = chunk.visibility.xmax();
-        Relations::default()
-            .describe_current(&shape.message(), &shape.facts, tables, catalog, chunk.fence, xid)
+        relations
+            .describe_current(message, &shape.facts, tables, &state.catalog, chunk.fence, xid)
             .map(drop)
     }
 

@@ -196,6 +196,13 @@ fn copy_is_found_in_a_related_table_unless_the_document_lists_that() {
 }
 
 #[test]
+fn delivered_table_whose_columns_were_not_stored_has_no_new_ones() {
+    let mut task = Task::running();
+    task.state.describe(OTHER, |entry| entry.has_records = true);
+    assert_eq!(task.held(OTHER, "users_logins", "user_id password"), NONE);
+}
+
+#[test]
 fn rebuilt_table_has_only_its_new_copies_held() {
     let held = Task::running().held(OTHER, "users", "id password_text password_hint");
     assert_eq!(held, ["password_text"]);

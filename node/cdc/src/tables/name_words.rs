@@ -5,7 +5,7 @@ const COPY_WORDS: [&str; 7] = ["new", "old", "tmp", "temp", "copy", "backup", "b
 
 /// How one name contains another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum NameMatch {
+pub(crate) enum NameMatch {
     /// It has further words, as `email_domain` has for `email`.
     Contains,
     /// Its further words call it a copy, as in `_pgroll_new_email` or `email2`.
@@ -14,12 +14,12 @@ pub(super) enum NameMatch {
 
 /// The words of a name, in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct NameWords(Vec<String>);
+pub(crate) struct NameWords(Vec<String>);
 
 impl NameWords {
     /// Splits `name` at punctuation, around numbers and before capitals. Each letter of a script
     /// without cases is a word, because such names have no separators.
-    pub(super) fn of(name: &str) -> Self {
+    pub(crate) fn of(name: &str) -> Self {
         let mut words = Vec::<String>::new();
         let mut previous = '_';
         for character in name.chars() {
@@ -36,7 +36,7 @@ impl NameWords {
     }
 
     /// Returns how these words contain those of `other`, if they do.
-    pub(super) fn containing(&self, other: &Self) -> Option<NameMatch> {
+    pub(crate) fn containing(&self, other: &Self) -> Option<NameMatch> {
         let length = other.0.len();
         if length == 0 {
             return None;
@@ -50,7 +50,7 @@ impl NameWords {
     }
 
     /// Returns each run of consecutive words.
-    pub(super) fn parts(&self) -> impl Iterator<Item = Self> {
+    pub(crate) fn parts(&self) -> impl Iterator<Item = Self> {
         (1..=self.0.len())
             .flat_map(|length| self.0.windows(length))
             .map(|words| Self(words.to_vec()))
