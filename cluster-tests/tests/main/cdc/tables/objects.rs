@@ -5,7 +5,7 @@
 use tidewire_cluster_tests::prelude::*;
 
 use super::PUBLISHED;
-use crate::cdc::support::{json_values, run_separately};
+use crate::cdc::support::{json_text, json_values, run_separately};
 
 const TABLES: &str = r#"
     CREATE TABLE order_a (id int PRIMARY KEY, amount numeric, note text, secret text);
@@ -133,7 +133,10 @@ fn check_keyless_table_is_deferred(task: &mut CdcTask) {
     // Other tables are still replicated, and the application can still update the new one.
     task.sql("UPDATE order_d SET amount = 31");
     task.sql("INSERT INTO order_a VALUES (10, 90, 'goes on', 'x')");
-    assert_eq!(orders(task, "order_a").len(), 9);
+    // The task cannot catch up while a table waits.
+    let topic = "objects.public.order_a";
+    until("the later row is delivered", || json_text(topic).contains("goes on"));
+    assert_eq!(task.kafka.records(topic).len(), 9);
     task.sql("ALTER TABLE order_d ADD PRIMARY KEY (id), REPLICA IDENTITY FULL");
     wait_until_published(task, "order_d");
     task.sql("INSERT INTO order_d VALUES (2, 40, 'keyed', 'x')");
