@@ -291,7 +291,7 @@ fn excluded_column_does_not_mask_other_invalid_utf8() {
 }
 
 #[test]
-fn dead_letter_omits_excluded_filter_column() {
+fn dead_letter_omits_the_row_if_an_excluded_filter_column_is_invalid() {
     let columns = ColumnChoice { exclude: vec!["note".into()], ..ColumnChoice::default() };
     let options = options_with_rule(|rule| {
         rule.columns = columns;
@@ -302,7 +302,7 @@ fn dead_letter_omits_excluded_filter_column() {
     });
     let out = encode(with_dead_letters(1 << 20), &batch);
     let letter = &json_of(&out)[0];
-    assert_eq!(row_of(&[letter]), json!({"new": {"id": "3", "amount": "2"}}));
+    assert_eq!(row_of(&[letter]), json!({}));
     let reason = letter["reason"].as_str().expect("text");
     assert!(reason.contains("(excluded from the output)"), "{reason}");
 }
