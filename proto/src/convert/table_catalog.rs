@@ -21,7 +21,7 @@ map_message!(CatalogEntry => pb::CatalogEntry {
     sent_columns, drift, repair, hidden, former_partitions, is_checked, topic_id, topic_partitions,
     accepts_placeholders, accepts_shared_topic, changelog, former_names, truncate_offsets, rule,
     has_unmasked_records, is_topic_compacted, published_as, comparison, held_columns,
-});
+} prepare without_original_names);
 map_message!(TopicVerdict => pb::TopicVerdict { kind, at_ms, reason, remedy, is_accepted });
 map_message!(TableInTopic => pb::TableInTopic { table, topic, similar_columns });
 map_message!(RuleDigest => pb::RuleDigest { rows, columns, has_all_changes });
@@ -82,8 +82,38 @@ impl pb::CatalogRecord {
     /// Encodes the entry of the table with this OID.
     #[must_use]
     pub fn new(table: TableOid, entry: &CatalogEntry) -> Self {
-        Self { table: table.0, entry: Some(entry.clone().into()) }
+        Self { table: table.0, entry: Some(with_original_names(entry.clone().into())) }
     }
+}
+
+/// Lists each held column a second time in `hidden`, under the names of its original. Release 0.7.0
+/// ignores `held_columns`. It takes such a column for the renamed original, and so stops the task
+/// instead of delivering it.
+fn with_original_names(mut entry: pb::CatalogEntry) -> pb::CatalogEntry {
+    for held in &entry.held_columns {
+        if let Some(index) = entry.hidden.iter().position(|column| column.name == held.name) {
+            let as_original = pb::HiddenColumn {
+                table: held.original_table.clone(),
+                name: held.original.clone(),
+                ..entry.hidden[index]
+            };
+            entry.hidden.insert(index + 1, as_original);
+        }
+    }
+    entry
+}
+
+/// Reverses [`with_original_names`]. If release 0.7.0 has dropped `held_columns`, only the
+/// original's names still hide the column, so those are kept.
+fn without_original_names(mut entry: pb::CatalogEntry, _: &mut MessageDecoder) -> pb::CatalogEntry {
+    entry.hidden.dedup_by(|second, first| {
+        let is_repeated = second.number == first.number;
+        if is_repeated && entry.held_columns.iter().all(|held| held.name != first.name) {
+            std::mem::swap(first, second);
+        }
+        is_repeated
+    });
+    entry
 }
 
 impl Mapped<pb::ComparisonState> for ComparisonState {

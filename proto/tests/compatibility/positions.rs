@@ -539,14 +539,32 @@ fn copies_and_restricted_schemas_are_read() {
     let tables = TablePositions::try_from(stored).expect("valid");
     assert_eq!(*tables.restricted, [(TableOid(16_400), table)].into());
     assert_eq!(*tables.restricted_schemas, [(16_390, schema)].into());
+}
 
+#[test]
+fn held_column_stays_hidden_if_the_previous_release_rewrites_its_entry() {
+    let hidden = |number, name: &str| HiddenColumn {
+        number,
+        table: "public.t".into(),
+        name: name.into(),
+        was_truncatable: true,
+    };
     let column = HeldColumn {
         name: "note_new".into(),
         original: "note".into(),
         original_table: "public.t".into(),
     };
-    let entry = CatalogEntry { held_columns: vec![column], ..Default::default() };
+    let entry = CatalogEntry {
+        hidden: vec![hidden(2, "note"), hidden(3, "note_new")],
+        held_columns: vec![column],
+        ..Default::default()
+    };
     assert_catalog_entry("0.8.0/position-catalog-held-column.binpb", &entry);
+
+    let mut rewritten = v1::CatalogRecord::new(TableOid(16_400), &entry).entry.expect("an entry");
+    rewritten.held_columns.clear();
+    let rewritten = CatalogEntry::try_from(rewritten).expect("valid");
+    assert_eq!(rewritten.hidden, [hidden(2, "note"), hidden(3, "note")]);
 }
 
 #[test]

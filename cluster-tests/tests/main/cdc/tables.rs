@@ -38,11 +38,14 @@ mod verify;
 use std::collections::BTreeMap;
 
 use postgres::{Client, SimpleQueryMessage};
+use tidewire_cluster_tests::cdc::CdcBuilder;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::cluster::CliOutput;
 use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::oracle::fold::{Fold, FoldedRow};
 use tidewire_testbed::servers::postgres::PostgresAddress;
+
+use super::support::DEBEZIUM;
 
 const PUBLISHED: &str = "SELECT tablename::text FROM pg_publication_tables ORDER BY 1";
 
@@ -69,6 +72,18 @@ fn init(
     document["format"]["headers"] = "identity".into();
     machine.write("tasks.yaml", document);
     (machine, notes)
+}
+
+/// Starts a task that sends all tables to the topic of its name, and waits for its snapshot.
+fn start_for_all_tables(task: CdcBuilder<'_>, schema: &str, lines: &str) -> CdcTask {
+    let task = task.schema(&format!("{TABLE}; {schema}")).with(DEBEZIUM).with(
+        "objects.0.tables: ['public.*']
+         snapshot: {mode: initial, onDrift: repair}
+         target.createTopics: {enabled: true, partitions: 1}",
+    );
+    let task = task.with(lines).start();
+    task.catch_up();
+    task
 }
 
 /// Returns the rows of a query by `id`, without their NULLs.

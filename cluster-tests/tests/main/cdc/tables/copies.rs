@@ -1,9 +1,11 @@
 //! Migrations that copy a restricted table or a hidden column.
 
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::cluster::binary;
+use tidewire_testbed::previous_release;
 
-use super::{assert_matches, table_status, wait_for_table};
-use crate::cdc::support::{DEBEZIUM, json_text};
+use super::{assert_matches, start_for_all_tables, table_status, wait_for_table};
+use crate::cdc::support::json_text;
 
 const CUSTOMERS: &str = "CREATE TABLE customers (id int PRIMARY KEY, city text, email text);
     INSERT INTO customers VALUES (1, 'Oslo', 'secret'), (2, 'Lima', 'secret')";
@@ -14,17 +16,9 @@ const MASKED: &str = r"objects.0.masks: [{matching: ['public\.customers\.email']
 const ALL_TABLES: &str = "CREATE PUBLICATION theirs FOR ALL TABLES";
 const THEIRS: &str = "source.publication: {mode: existing, name: theirs}";
 
-/// Starts a task that sends all tables to the topic of its name, and waits for its snapshot.
+/// Starts a task whose database also has the table `customers`.
 fn start(name: &str, schema: &str, lines: &str) -> CdcTask {
-    let schema = format!("{TABLE}; {CUSTOMERS}; {schema}");
-    let task = CdcTask::named(name).schema(&schema).with(DEBEZIUM).with(
-        "objects.0.tables: ['public.*']
-         snapshot: {mode: initial, onDrift: repair}
-         target.createTopics: {enabled: true, partitions: 1}",
-    );
-    let task = task.with(lines).start();
-    task.catch_up();
-    task
+    start_for_all_tables(CdcTask::named(name), &format!("{CUSTOMERS}; {schema}"), lines)
 }
 
 fn has_revealed(task: &CdcTask) -> bool {
@@ -127,6 +121,31 @@ fn edit_that_names_a_held_column_releases_it() {
     task.update("objects.0.rename: {columns: {email_new: email_new}}");
     until("a repair delivers the column", || has_revealed(&task));
     task.wait_for(|status| status["health"] == "healthy" && status["problemCount"] == 0);
+}
+
+#[test(guarantee = "The previous release does not deliver a column that is held back")]
+#[ignore = "needs the previous release"]
+fn rollback_stops_the_task_instead_of_delivering_a_held_column() -> Result<()> {
+    let (old, new) = (previous_release::binary()?, binary()?);
+    let options = ClusterOptions { binary: Some(old.clone()), ..ClusterOptions::of(1, 1) };
+    let task = CdcTask::named("held-rollback").cluster(TestCluster::with(options)?);
+    let mut task = start_for_all_tables(task, CUSTOMERS, MASKED);
+    task.cluster.stop("node-1")?;
+    task.cluster.restart_with("node-1", &new)?;
+    task.sql(COPY_COLUMN);
+    assert_held_back(&task, "column email_new is held back");
+
+    task.cluster.stop("node-1")?;
+    task.sql("UPDATE customers SET city = 'Kyiv'");
+    task.cluster.restart_with("node-1", &old)?;
+    let status = task.wait_for(|status| status["phase"] == "Failed" || has_revealed(&task));
+    assert!(!has_revealed(&task), "{}", json_text(task.name()));
+    assert_mentions(&status["error"].to_string(), &["email_new"]);
+
+    task.update("objects.0.columns.exclude: [email_new]");
+    task.resume();
+    assert_recovers(&task, r#"{"id":1,"city":"Kyiv","email":"*"}"#);
+    Ok(())
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use tidewire_cluster_tests::prelude::*;
 
-use super::{PUBLISHED, assert_topic_equals, table_status, wait_for_table};
-use crate::cdc::support::{DEBEZIUM, json_text};
+use super::{PUBLISHED, assert_topic_equals, start_for_all_tables, table_status, wait_for_table};
+use crate::cdc::support::json_text;
 
 const SECRETS: &str = "CREATE TABLE secrets (id int PRIMARY KEY, note text); INSERT INTO secrets VALUES (1, 'secret')";
 const EVENTS: &str = "CREATE TABLE events (id int PRIMARY KEY, note text) PARTITION BY RANGE (id)";
@@ -16,16 +16,8 @@ const THEIRS: &str = "source.publication: {mode: existing, name: theirs}";
 const INSERT_MARKER: &str =
     "INSERT INTO t SELECT count(*) + 100, 'marker ' || count(*) FROM t RETURNING note";
 
-/// Starts a task that sends all tables to the topic of its name, and waits for its snapshot.
 fn start(name: &str, schema: &str, lines: &str) -> CdcTask {
-    let task = CdcTask::named(name).schema(&format!("{TABLE}; {schema}")).with(DEBEZIUM).with(
-        "objects.0.tables: ['public.*']
-         snapshot: {mode: initial, onDrift: repair}
-         target.createTopics: {enabled: true, partitions: 1}",
-    );
-    let task = task.with(lines).start();
-    task.catch_up();
-    task
+    start_for_all_tables(CdcTask::named(name), schema, lines)
 }
 
 /// Returns the `objects` of a task that filters the tables of `patterns`, and delivers all others.
