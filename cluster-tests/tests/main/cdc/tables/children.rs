@@ -124,5 +124,7 @@ fn publication_that_was_created_without_only_is_repaired() {
     task.resume();
     assert_eq!(task.texts(PUBLISHED), ["t"]);
     task.sql("UPDATE t SET note = 'x'");
+    // The task cannot catch up while `t_child` waits.
+    task.sql("DROP TABLE t_child");
     assert_eq!(task.delivered(), ["INSERT t 1", "UPDATE t 1"]);
 }
