@@ -90,7 +90,7 @@ impl Console {
         } else {
             TokenlessPolicy::trusted_users(address).unwrap_or_else(|error| {
                 tracing::warn!(%error, "every visitor of the console needs a token");
-                TokenlessPolicy::Nobody
+                TokenlessPolicy::TokenRequired
             })
         };
 

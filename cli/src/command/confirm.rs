@@ -88,7 +88,7 @@ async fn revealed_by(
         task => task?,
     };
     let current: TaskSpec = required_field("spec", task.spec.clone())?;
-    let has_other_rules = current.as_postgres().is_some_and(|it| it.objects != edited.objects);
+    let has_other_rules = current.as_postgres().is_some_and(|task| task.objects != edited.objects);
     if !has_other_rules || task.is(Phase::NotStarted) {
         return Ok(None);
     }

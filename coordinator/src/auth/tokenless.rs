@@ -18,7 +18,7 @@ pub(crate) fn tokenless_policy(
     address: SocketAddr,
 ) -> Result<TokenlessPolicy, Fault> {
     if config.requires_tokens() {
-        return Ok(TokenlessPolicy::Nobody);
+        return Ok(TokenlessPolicy::TokenRequired);
     }
     if config.allow_anyone {
         tracing::warn!("allowAnyone is set: anyone who can reach {address} is an administrator");

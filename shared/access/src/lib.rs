@@ -21,7 +21,7 @@ pub use self::sockets::SocketTable;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenlessPolicy {
     /// Every caller needs credentials.
-    Nobody,
+    TokenRequired,
     /// Root, the server's user and the members of the group `tidewire`, on loopback.
     TrustedUsers(SocketTable),
     /// Whoever can reach the server.
@@ -56,7 +56,7 @@ impl TokenlessPolicy {
     /// Judges a connection that the server has accepted.
     pub async fn judge(self, connection: &TcpStream) -> TokenlessVerdict {
         let outcome = match self {
-            Self::Nobody => Err(refusal("caller", "has no token").remedy(secure_or_open())),
+            Self::TokenRequired => Err(refusal("caller", "has no token").remedy(secure_or_open())),
             Self::TrustedUsers(table) => check_owner(table, connection).await,
             Self::Anyone => Ok(()),
         };
@@ -126,7 +126,7 @@ mod tests {
         let client = TcpStream::connect(address).await.unwrap();
         let (connection, _) = listener.accept().await.unwrap();
         assert_eq!(policy.judge(&connection).await.refusal(), None);
-        assert!(TokenlessPolicy::Nobody.judge(&connection).await.refusal().is_some());
+        assert!(TokenlessPolicy::TokenRequired.judge(&connection).await.refusal().is_some());
 
         drop(client);
         assert!(policy.judge(&connection).await.refusal().is_some());

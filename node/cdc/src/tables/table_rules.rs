@@ -121,7 +121,7 @@ impl TableRule {
 
     /// Whether the document lists the table by its name.
     pub(crate) fn is_listed(&self) -> bool {
-        self.objects.iter().any(|rule| rule.tables.contains(&self.table))
+        ObjectRule::is_listed(&self.objects, &self.table)
     }
 
     /// Returns the schema and the table name that records use.
@@ -472,7 +472,7 @@ impl TaskTables {
     /// Whether a rule names `table` explicitly, as opposed to matching it by pattern.
     #[must_use]
     pub fn names_explicitly(&self, table: &TableName) -> bool {
-        self.rules.iter().any(|rule| rule.tables.contains(table))
+        ObjectRule::is_listed(&self.rules, table)
     }
 
     /// Whether the entry that selects `table` could give its topic to a later table. It cannot if

@@ -123,6 +123,12 @@ impl ObjectRule {
         TopicRewrite::apply_all(&self.topic_rewrites, topic)
     }
 
+    /// Whether one of `rules` lists the table by its name, as opposed to matching it by a pattern.
+    #[must_use]
+    pub fn is_listed(rules: &[Self], name: &TableName) -> bool {
+        rules.iter().any(|rule| rule.tables.contains(name))
+    }
+
     /// Returns the index of a table's rule: one that names it, otherwise the first with a matching
     /// pattern.
     ///

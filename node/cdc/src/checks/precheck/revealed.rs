@@ -9,7 +9,7 @@ use tidewire_shared::errors::plural::join_truncated;
 
 use super::columns::is_published;
 use super::{SourceInput, tables};
-use crate::stream::catalog::restrictions::{Widening, widenings_of_edit};
+use crate::stream::catalog::restrictions::{RevealedData, revealed_by_edit};
 use crate::tables::objects::{self, ExcludedPartitions, ListedTable};
 use crate::values::facts::{SourcePrecheck, TableFacts};
 use crate::values::identifier::{identifier, qualified};
@@ -70,7 +70,7 @@ impl RuleEdit<'_> {
 
         let mut lines = Vec::new();
         let mut absent_revealed = BTreeSet::new();
-        for (table, rule) in tables::described(self.input, self.facts) {
+        for (table, rule) in tables::described(self.input, self.facts)? {
             // The rows of a table that is new to the task may have been restricted under the name
             // of a partitioned table above it, or of a partition below it.
             let mut names = vec![&table.name];
@@ -80,24 +80,18 @@ impl RuleEdit<'_> {
 
             let mut columns = self.published_columns(table, rule);
             columns.extend(&absent);
-            let mut widenings = Vec::new();
+            let mut revealed = Vec::new();
             for name in names {
-                widenings.extend(widenings_of_edit(
-                    self.before,
-                    name,
-                    rule,
-                    &table.name,
-                    &columns,
-                )?);
+                revealed.extend(revealed_by_edit(self.before, name, rule, &table.name, &columns)?);
             }
-            widenings.retain(|widening| match widening {
-                Widening::HiddenColumn(column) if absent.contains(column) => {
+            revealed.retain(|data| match data {
+                RevealedData::HiddenColumn(column) if absent.contains(column) => {
                     absent_revealed.insert(identifier(column));
                     false
                 }
                 _ => true,
             });
-            lines.extend(describe(&table.name, &widenings));
+            lines.extend(describe(&table.name, &revealed));
         }
 
         let renamed = absent_revealed.iter();
@@ -156,21 +150,21 @@ impl RuleEdit<'_> {
     }
 }
 
-fn describe(table: &TableName, widenings: &[Widening<'_>]) -> Vec<String> {
+fn describe(table: &TableName, revealed: &[RevealedData<'_>]) -> Vec<String> {
     let table = qualified(table);
-    if widenings.contains(&Widening::ExcludedRows) {
+    if revealed.contains(&RevealedData::ExcludedRows) {
         return vec![format!("{table}: the rows that `exclude` hides")];
     }
 
     let mut lines = Vec::new();
-    if widenings.contains(&Widening::FilteredRows) {
+    if revealed.contains(&RevealedData::FilteredRows) {
         lines.push(format!("{table}: rows that the previous `where` hides"));
     }
-    let columns: BTreeSet<_> = widenings
+    let columns: BTreeSet<_> = revealed
         .iter()
-        .filter_map(|widening| match widening {
-            Widening::HiddenColumn(column) => Some(identifier(column)),
-            Widening::ExcludedRows | Widening::FilteredRows => None,
+        .filter_map(|data| match data {
+            RevealedData::HiddenColumn(column) => Some(identifier(column)),
+            RevealedData::ExcludedRows | RevealedData::FilteredRows => None,
         })
         .collect();
     if !columns.is_empty() {

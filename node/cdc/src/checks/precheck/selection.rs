@@ -105,8 +105,11 @@ fn filter_has_unknown_column(table: &TableFacts, rule: &ObjectRule) -> bool {
 /// Reports excluded, masked or renamed columns that exist in none of the rule's tables. A typo
 /// could expose a column that was meant to be excluded.
 fn unmatched_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> {
+    let present = match tables::described(input, facts) {
+        Ok(present) => present,
+        Err(error) => return vec![error.to_string()],
+    };
     let mut problems = Vec::new();
-    let present: Vec<_> = tables::described(input, facts).collect();
     for rule in input.spec.objects.iter().filter(|rule| names_columns(rule)) {
         let of_rule: Vec<_> = present
             .iter()

@@ -56,11 +56,13 @@ pub(super) fn present<'a>(
 pub(super) fn described<'a>(
     input: &SourceInput<'a>,
     observed: &'a SourcePrecheck,
-) -> impl Iterator<Item = (&'a TableFacts, &'a ObjectRule)> {
-    let objects = &input.spec.objects;
-    // No expression fails here, because the same rules have selected these tables.
-    let rule_of = move |table: &TableFacts| ObjectRule::find(objects, &table.name).ok().flatten();
-    observed.tables.iter().filter_map(move |table| Some((table, rule_of(table)?)))
+) -> Result<Vec<(&'a TableFacts, &'a ObjectRule)>, MatchError> {
+    let mut described = Vec::new();
+    for table in &observed.tables {
+        let rule = ObjectRule::find(&input.spec.objects, &table.name)?;
+        described.extend(rule.map(|rule| (table, rule)));
+    }
+    Ok(described)
 }
 
 /// Returns the only item of a precheck whose rules cannot be applied to the source's tables.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tidewire_shared::documents::spec::{MatchError, ObjectRule, TableName, try_filter};
 use tidewire_shared::{Fault, RestrictedTable, TableOid, TablePositions};
 
-use super::copies::{Originals, column_hashes};
+use super::copies::{RestrictedTableIndex, column_hashes};
 use super::restrictions::{PossibleNames, SelectedTable, is_excluded, is_narrowed, is_restricted};
 use super::{UnseenName, schemas};
 use crate::tables::objects::ListedTable;
@@ -228,7 +228,8 @@ impl<'a> RestrictionReview<'a> {
                 restricted.insert(table.oid, original);
             }
         }
-        let originals = Originals::new(restricted.iter().map(|(oid, table)| (*oid, table)));
+        let originals =
+            RestrictedTableIndex::new(restricted.iter().map(|(oid, table)| (*oid, table)));
 
         let mut copies = HashMap::new();
         for &oid in &self.new_tables {
@@ -263,7 +264,7 @@ impl<'a> RestrictionReview<'a> {
             if names.iter().any(|former| is_excluded(self.rules, former))
                 && self.selected.contains(&oid)
                 && !reviewed.waiting.contains_key(&oid)
-                && !self.rules.iter().any(|rule| rule.tables.contains(name))
+                && !ObjectRule::is_listed(self.rules, name)
                 && table.has_delivered_name(self.stored)
             {
                 schemas.push(name.schema.as_str());

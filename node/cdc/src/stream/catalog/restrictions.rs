@@ -108,38 +108,38 @@ impl<'a> Restriction<'a> {
 
     /// Returns what `rule` delivers of the table `name` beyond this restriction. `disclosed_before`
     /// returns how much of a column the restriction's entry delivers.
-    fn widenings<'c>(
+    fn revealed_by<'c>(
         self,
         rule: &ObjectRule,
         name: &TableName,
         columns: &[&'c str],
         disclosed_before: impl Fn(&ObjectRule, &str) -> Result<Disclosure, MatchError>,
-    ) -> Result<Vec<Widening<'c>>, MatchError> {
-        let Self::Narrowed(before) = self else { return Ok(vec![Widening::ExcludedRows]) };
-        let mut widenings = Vec::new();
+    ) -> Result<Vec<RevealedData<'c>>, MatchError> {
+        let Self::Narrowed(before) = self else { return Ok(vec![RevealedData::ExcludedRows]) };
+        let mut revealed = Vec::new();
         if !before.filter.is_empty() && before.filter != rule.filter {
-            widenings.push(Widening::FilteredRows);
+            revealed.push(RevealedData::FilteredRows);
         }
         for column in columns {
             if Disclosure::of(rule, name, column)? > disclosed_before(before, column)? {
-                widenings.push(Widening::HiddenColumn(column));
+                revealed.push(RevealedData::HiddenColumn(column));
             }
         }
-        Ok(widenings)
+        Ok(revealed)
     }
 }
 
 /// Returns what `rule` delivers of the table `name`, although `old_rules` restrict it under
 /// `old_name`.
-pub(crate) fn widenings_of_edit<'c>(
+pub(crate) fn revealed_by_edit<'c>(
     old_rules: &[ObjectRule],
     old_name: &TableName,
     rule: &ObjectRule,
     name: &TableName,
     columns: &[&'c str],
-) -> Result<Vec<Widening<'c>>, MatchError> {
+) -> Result<Vec<RevealedData<'c>>, MatchError> {
     let Some(before) = Restriction::of(old_rules, old_name)? else { return Ok(Vec::new()) };
-    before.widenings(rule, name, columns, |old, column| Disclosure::of(old, old_name, column))
+    before.revealed_by(rule, name, columns, |old, column| Disclosure::of(old, old_name, column))
 }
 
 /// A table under the name with which it would be delivered.
@@ -154,7 +154,7 @@ pub(crate) struct SelectedTable<'a> {
 /// What a table would deliver although the document restricts it under another name, or did
 /// before an edit.
 #[derive(PartialEq, Eq)]
-pub(crate) enum Widening<'a> {
+pub(crate) enum RevealedData<'a> {
     ExcludedRows,
     FilteredRows,
     HiddenColumn(&'a str),
@@ -171,9 +171,9 @@ impl SelectedTable<'_> {
         former_names: impl IntoIterator<Item = &'n TableName>,
     ) -> Result<(), Fault> {
         for former in former_names.into_iter().filter(|name| *name != self.name) {
-            match self.widening(rules, former)? {
-                Some(Widening::ExcludedRows) if self.has_delivered_name(stored) => {}
-                Some(widening) => return Err(self.moved(former, &widening)),
+            match self.revealed_from(rules, former)? {
+                Some(RevealedData::ExcludedRows) if self.has_delivered_name(stored) => {}
+                Some(data) => return Err(self.moved(former, &data)),
                 None => {}
             }
         }
@@ -207,7 +207,7 @@ impl SelectedTable<'_> {
     /// Like [`Self::check`] for one name, but without an exception for a table that replaces
     /// another.
     pub(crate) fn check_name(&self, rules: &[ObjectRule], other: &TableName) -> Result<(), Fault> {
-        self.widening(rules, other)?.map_or(Ok(()), |widening| Err(self.moved(other, &widening)))
+        self.revealed_from(rules, other)?.map_or(Ok(()), |data| Err(self.moved(other, &data)))
     }
 
     /// Like [`Self::check_name`], for the tables of which this one is a partition.
@@ -223,9 +223,9 @@ impl SelectedTable<'_> {
             "is not delivered, because"
         };
         for ancestor in ancestors {
-            if let Some(widening) = self.widening(rules, ancestor)? {
+            if let Some(data) = self.revealed_from(rules, ancestor)? {
                 let origin = format!("{verdict} it is a partition of {ancestor}");
-                return Err(self.fault(&origin, ancestor, &widening));
+                return Err(self.fault(&origin, ancestor, &data));
             }
         }
         Ok(())
@@ -238,11 +238,11 @@ impl SelectedTable<'_> {
     }
 
     /// Compares the table's present entry with the restriction of the name `other`.
-    fn widening(
+    fn revealed_from(
         &self,
         rules: &[ObjectRule],
         other: &TableName,
-    ) -> Result<Option<Widening<'_>>, MatchError> {
+    ) -> Result<Option<RevealedData<'_>>, MatchError> {
         let Some(before) = Restriction::of(rules, other)? else { return Ok(None) };
         self.compare(rules, before, |rule, column| Disclosure::of(rule, other, column))
     }
@@ -260,14 +260,14 @@ impl SelectedTable<'_> {
         rules: &[ObjectRule],
         before: Restriction<'_>,
         disclosed_before: impl Fn(&ObjectRule, &str) -> Result<Disclosure, MatchError>,
-    ) -> Result<Option<Widening<'_>>, MatchError> {
+    ) -> Result<Option<RevealedData<'_>>, MatchError> {
         // An entry that lists the table by name is the user's decision about this very name.
         let rule = ObjectRule::find(rules, self.name)?;
         let Some(rule) = rule.filter(|rule| !rule.tables.contains(self.name)) else {
             return Ok(None);
         };
 
-        Ok(before.widenings(rule, self.name, self.columns, disclosed_before)?.into_iter().next())
+        Ok(before.revealed_by(rule, self.name, self.columns, disclosed_before)?.into_iter().next())
     }
 
     /// Whether the task has delivered a table under this name: another one, or this one before it
@@ -281,32 +281,32 @@ impl SelectedTable<'_> {
             || stored.former_tables.iter().any(|former| former.table == name)
     }
 
-    fn moved(&self, former: &TableName, widening: &Widening<'_>) -> Fault {
+    fn moved(&self, former: &TableName, data: &RevealedData<'_>) -> Fault {
         if !self.is_copy {
             let origin = format!("is not delivered, because it was {former} or a partition of it");
-            return self.fault(&origin, former, widening);
+            return self.fault(&origin, former, data);
         }
 
         let origin = format!("is not delivered, because it looks like a copy of {former}");
-        let fault = self.fault(&origin, former, widening);
+        let fault = self.fault(&origin, former, data);
         let wait =
             format!("wait, if a migration is going to rename the table to {former} or to drop it");
         let remedy = Remedy::from(wait).or(&fault.remedy);
         fault.remedy(remedy)
     }
 
-    /// Describes `widening`. `origin` begins the message, and says how the table is related to the
+    /// Describes `data`. `origin` begins the message, and says how the table is related to the
     /// name `other`.
-    fn fault(&self, origin: &str, other: &TableName, widening: &Widening<'_>) -> Fault {
+    fn fault(&self, origin: &str, other: &TableName, data: &RevealedData<'_>) -> Fault {
         let name = self.name.quoted();
         let keep_out = keep_out(&name);
         let deliver_rows = format!("to deliver all its rows, list {name} by name in `tables`");
-        let (reason, remedy) = match widening {
-            Widening::ExcludedRows => (
+        let (reason, remedy) = match data {
+            RevealedData::ExcludedRows => (
                 format!("the document excludes {other}"),
                 Remedy::apply(keep_out).or(deliver_rows),
             ),
-            Widening::FilteredRows => (
+            RevealedData::FilteredRows => (
                 format!("the `where` of {other} does not apply to it"),
                 Remedy::apply(format!(
                     "to deliver the table with that `where`, add {name} to the entry of objects that selects {}",
@@ -315,7 +315,7 @@ impl SelectedTable<'_> {
                 .or(keep_out)
                 .or(deliver_rows),
             ),
-            Widening::HiddenColumn(column) => {
+            RevealedData::HiddenColumn(column) => {
                 let quoted = quote_identifier(column);
                 let deliver_values = if self.is_copy {
                     format!("to deliver the values, list {name} by name in `tables`")

@@ -24,14 +24,14 @@ pub(crate) fn column_hashes<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec
 }
 
 /// The restricted tables, by the words of their names.
-pub(crate) struct Originals<'a> {
+pub(crate) struct RestrictedTableIndex<'a> {
     /// The inner key is the schema.
     by_name: BTreeMap<NameWords, BTreeMap<&'a str, Vec<Original<'a>>>>,
 }
 
 type Original<'a> = (TableOid, &'a RestrictedTable);
 
-impl<'a> Originals<'a> {
+impl<'a> RestrictedTableIndex<'a> {
     /// Indexes `tables` by each name that they have, or that restricts them.
     pub(crate) fn new(tables: impl IntoIterator<Item = Original<'a>>) -> Self {
         let mut by_name = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();

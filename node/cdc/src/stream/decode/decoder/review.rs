@@ -1,16 +1,18 @@
 //! Examines a new table, and the new columns of any table, before their first row is decoded.
 
+use std::sync::Arc;
+
 use tidewire_shared::documents::spec::ObjectRule;
 use tidewire_shared::{DriftCause, Xid};
 
 use super::super::prepare;
 use super::super::relations::Relations;
 use super::restrictions::{StreamedNames, column_names};
-use crate::stream::catalog::copies::{Originals, column_hashes};
+use crate::stream::catalog::copies::{RestrictedTableIndex, column_hashes};
 use crate::stream::catalog::restrictions::{SelectedTable, has_restrictions};
 use crate::stream::catalog::schemas::names_in_schema;
 use crate::stream::tracker::TableTracker;
-use crate::tables::table_rules::{TableMatch, TaskTables};
+use crate::tables::table_rules::{TableMatch, TableRule, TaskTables};
 use crate::values::facts::TableFacts;
 use crate::values::pgoutput::RelationMessage;
 
@@ -46,8 +48,9 @@ impl RelationReview<'_> {
         let columns = &column_names(message);
         let mut is_copy = false;
         if !stored.restricted.contains_key(&oid) {
-            let originals =
-                Originals::new(stored.restricted.iter().map(|(oid, table)| (*oid, table)));
+            let originals = RestrictedTableIndex::new(
+                stored.restricted.iter().map(|(oid, table)| (*oid, table)),
+            );
             let table = SelectedTable { oid, name, columns, is_copy: true };
             let copied = originals.names_for(&table, rules, stored);
             is_copy = !copied.is_empty();
@@ -62,40 +65,56 @@ impl RelationReview<'_> {
     /// Examines the columns of a Relation message of transaction `xid`. Does nothing until the
     /// table has been looked up.
     pub(super) fn review_streamed_columns(&mut self, message: &RelationMessage<'_>, xid: Xid) {
-        let tables = self.tables;
-        let Ok(TableMatch::Included(rule)) = tables.match_table(&message.table_name()) else {
-            return;
-        };
-        if !rule.task_hides_any() || self.relations.needs_lookup(message, tables) {
+        let (tables, relations) = (self.tables, self.relations);
+        let Some(rule) = hiding_rule(tables, message) else { return };
+        if relations.needs_lookup(message, tables) {
             return;
         }
 
-        let facts = self.relations.facts(message.oid).cloned();
+        let facts = relations.facts(message.oid);
         let catalog = self.tracker.catalog();
-        if let Some(table) = &facts
+        if let Some(table) = facts
             && prepare::may_precede_replacement(message, xid, tables, &rule, table, catalog)
         {
             let reason = "a new column may have replaced a generated one of the same name";
             self.tracker.raise(message.oid, DriftCause::ColumnChanged, reason);
         }
-        self.hold_copied_columns(message, facts.as_ref(), xid);
+        self.hold_copied_columns(message, &rule, facts, xid);
+    }
+
+    /// Examines the columns of a snapshot's rows, whose newest transaction is `xid`.
+    pub(super) fn review_snapshot_columns(
+        &mut self,
+        message: &RelationMessage<'_>,
+        facts: &TableFacts,
+        xid: Xid,
+    ) {
+        if let Some(rule) = hiding_rule(self.tables, message) {
+            self.hold_copied_columns(message, &rule, Some(facts), xid);
+        }
     }
 
     /// Holds back the columns of `message` that look like copies of hidden ones, from transaction
     /// `xid` on. `facts` is `None` if the table has been dropped.
-    pub(super) fn hold_copied_columns(
+    fn hold_copied_columns(
         &mut self,
         message: &RelationMessage<'_>,
+        rule: &TableRule,
         facts: Option<&TableFacts>,
         xid: Xid,
     ) {
-        let tables = self.tables;
-        let Ok(TableMatch::Included(rule)) = tables.match_table(&message.table_name()) else {
-            return;
-        };
         let stored = self.tracker.tables();
         let types = &self.relations.types;
-        let held = prepare::held_columns(message, tables, &rule, facts, types, stored);
+        let held = prepare::held_columns(message, self.tables, rule, facts, types, stored);
         self.tracker.note_held_columns(message.oid, held, xid);
+    }
+}
+
+/// Returns the rule of the table in `message`, if the task selects the table and hides any column.
+fn hiding_rule(tables: &TaskTables, message: &RelationMessage<'_>) -> Option<Arc<TableRule>> {
+    match tables.match_table(&message.table_name()) {
+        Ok(TableMatch::Included(rule)) if rule.task_hides_any() => Some(rule),
+        // Describing the table reports the error.
+        _ => None,
     }
 }

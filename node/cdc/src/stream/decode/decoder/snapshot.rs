@@ -91,7 +91,7 @@ impl ChangeDecoder {
             let name = self.published_name(&shape);
             let tables = &self.options.tables;
             RelationReview { tables, relations: &self.relations, tracker: &mut self.tracker }
-                .hold_copied_columns(&message_under(&shape, &name), Some(&shape.facts), last_xid);
+                .review_snapshot_columns(&message_under(&shape, &name), &shape.facts, last_xid);
         }
         let mut table = self.take_snapshot_table(shape, xid)?;
 
