@@ -4,6 +4,7 @@
 use tidewire_cdc::stream::catalog::{RestrictionReview, has_restrictions};
 use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_postgres::{Sql, catalog};
+use tidewire_shared::documents::spec::ObjectRule;
 use tidewire_shared::status::problem::{self, ProblemKind};
 use tidewire_shared::{Fault, Problem, TablePositions};
 
@@ -39,8 +40,7 @@ impl TableSelection {
         let reviewed = review.finish(&columns);
 
         listing.tables.retain(|table| {
-            !reviewed.holds_back(table)
-                || self.rules.iter().any(|rule| rule.tables.contains(&table.name))
+            !reviewed.holds_back(table) || ObjectRule::is_listed(&self.rules, &table.name)
         });
         listing.restrictions = reviewed;
         Ok(())

@@ -7,4 +7,4 @@ mod columns;
 mod tables;
 
 pub(crate) use columns::{ColumnReview, TypedColumn, held_column_fault};
-pub(crate) use tables::{RestrictedTableIndex, column_hashes};
+pub(crate) use tables::{ColumnNames, RestrictedTableIndex, column_hashes, stored_definition};

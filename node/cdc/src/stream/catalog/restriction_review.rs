@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tidewire_shared::documents::spec::{MatchError, ObjectRule, TableName, try_filter};
 use tidewire_shared::{Fault, RestrictedTable, TableOid, TablePositions};
 
-use super::copies::{RestrictedTableIndex, column_hashes};
+use super::copies::{ColumnNames, RestrictedTableIndex, column_hashes, stored_definition};
 use super::restrictions::{PossibleNames, SelectedTable, is_excluded, is_narrowed, is_restricted};
 use super::{UnseenName, schemas};
 use crate::tables::objects::ListedTable;
@@ -38,9 +38,6 @@ pub struct RestrictionReview<'a> {
     /// The names that some of those have from the tables that they look like copies of.
     copied_names: HashMap<TableOid, Vec<TableName>>,
 }
-
-/// The column names of some tables.
-type ColumnNames = HashMap<TableOid, Vec<String>>;
 
 /// The result of a [`RestrictionReview`].
 #[derive(Clone, Debug, Default)]
@@ -138,8 +135,16 @@ impl<'a> RestrictionReview<'a> {
     pub fn tables_to_describe(&self) -> Vec<TableOid> {
         let is_new =
             |table: &ListedTable| hierarchy(table).any(|oid| self.new_tables.contains(&oid));
+        // A new table is no copy if it has the columns of a delivered one.
+        let may_be_twin = |oid: TableOid| {
+            !self.new_tables.is_empty()
+                && self.stored.known.contains_key(&oid)
+                && stored_definition(self.stored, oid).is_none()
+        };
         let tables = self.tables.values().filter(|table| {
-            if table.ancestors.is_empty() {
+            if may_be_twin(table.oid) {
+                true
+            } else if table.ancestors.is_empty() {
                 is_new(table) || !self.restricting_names(table).is_empty()
             } else {
                 is_new(table) && self.selected.contains(&table.oid)
@@ -234,9 +239,9 @@ impl<'a> RestrictionReview<'a> {
         let mut copies = HashMap::new();
         for &oid in &self.new_tables {
             let table = self.tables[&oid];
-            let columns = &names_of(columns, oid);
-            let new = SelectedTable { oid, name: &table.name, columns, is_copy: true };
-            let mut names = originals.names_for(&new, self.rules, self.stored);
+            let own_columns = &names_of(columns, oid);
+            let new = SelectedTable { oid, name: &table.name, columns: own_columns, is_copy: true };
+            let mut names = originals.names_for(&new, self.rules, self.stored, columns);
             let former_names = self.former_names(table);
             names.retain(|name| !former_names.contains(&name));
             if !names.is_empty() {

@@ -3,9 +3,10 @@
 //! The copy gets the names that restrict its original, as if it had had them itself. It therefore
 //! waits like a renamed table, until it takes the original's name or the document names it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use tidewire_shared::documents::spec::{ObjectRule, TableName};
+use tidewire_shared::positions::table_catalog::TableDefinition;
 use tidewire_shared::{RestrictedTable, TableOid, TablePositions};
 
 use crate::replication::publication_mark::name_hash;
@@ -22,6 +23,9 @@ pub(crate) fn column_hashes<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec
     hashes.sort_unstable();
     hashes
 }
+
+/// The column names of some tables.
+pub(crate) type ColumnNames = HashMap<TableOid, Vec<String>>;
 
 /// The restricted tables, by the words of their names.
 pub(crate) struct RestrictedTableIndex<'a> {
@@ -46,12 +50,14 @@ impl<'a> RestrictedTableIndex<'a> {
     }
 
     /// Returns the names that restrict the originals of `table`, as far as the table's own entry
-    /// would deliver more than theirs.
+    /// would deliver more than theirs. `described` may have the columns of delivered tables whose
+    /// definitions are not stored.
     pub(crate) fn names_for(
         &self,
         table: &SelectedTable<'_>,
         rules: &[ObjectRule],
         stored: &TablePositions,
+        described: &ColumnNames,
     ) -> Vec<TableName> {
         let words = NameWords::of(&table.name.table);
         let columns = column_hashes(table.columns.iter().copied());
@@ -63,7 +69,7 @@ impl<'a> RestrictedTableIndex<'a> {
         let is_first_listing = stored.known.is_empty() && stored.restricted.is_empty();
         let similar =
             if is_first_listing { Vec::new() } else { self.shaped_like(&words, &columns) };
-        if !similar.is_empty() && !has_delivered_twin(table, &columns, rules, stored) {
+        if !similar.is_empty() && !has_delivered_twin(table, &columns, rules, stored, described) {
             originals.extend(similar);
         }
         // The document selects the name of a delivered table on purpose.
@@ -115,15 +121,26 @@ fn has_delivered_twin(
     columns: &[u32],
     rules: &[ObjectRule],
     stored: &TablePositions,
+    described: &ColumnNames,
 ) -> bool {
     stored.known.keys().any(|oid| {
-        let definition = stored.catalog.get(oid).and_then(|entry| entry.definition.as_ref());
+        let twin_columns: Vec<_> = match stored_definition(stored, *oid) {
+            Some(twin) => twin.columns.iter().map(|column| column.name.as_str()).collect(),
+            None => described.get(oid).into_iter().flatten().map(String::as_str).collect(),
+        };
         let names = stored.restricted.get(oid).into_iter().flat_map(|twin| &twin.restricted_as);
-        definition.is_some_and(|twin| {
-            twin.columns.len() == columns.len()
-                && column_hashes(twin.columns.iter().map(|column| column.name.as_str())) == columns
-        }) && table.check(rules, stored, names).is_ok()
+        twin_columns.len() == columns.len()
+            && column_hashes(twin_columns) == columns
+            && table.check(rules, stored, names).is_ok()
     })
+}
+
+/// Returns the definition of a table, which the task stores only some seconds after it has joined.
+pub(crate) fn stored_definition(
+    stored: &TablePositions,
+    oid: TableOid,
+) -> Option<&TableDefinition> {
+    stored.catalog.get(&oid)?.definition.as_ref()
 }
 
 /// The numbers of columns of a possible copy and its original.

@@ -8,7 +8,7 @@ use tidewire_shared::{DriftCause, Xid};
 use super::super::prepare;
 use super::super::relations::Relations;
 use super::restrictions::{StreamedNames, column_names};
-use crate::stream::catalog::copies::{RestrictedTableIndex, column_hashes};
+use crate::stream::catalog::copies::{ColumnNames, RestrictedTableIndex, column_hashes};
 use crate::stream::catalog::restrictions::{SelectedTable, has_restrictions};
 use crate::stream::catalog::schemas::names_in_schema;
 use crate::stream::tracker::TableTracker;
@@ -52,7 +52,7 @@ impl RelationReview<'_> {
                 stored.restricted.iter().map(|(oid, table)| (*oid, table)),
             );
             let table = SelectedTable { oid, name, columns, is_copy: true };
-            let copied = originals.names_for(&table, rules, stored);
+            let copied = originals.names_for(&table, rules, stored, &ColumnNames::new());
             is_copy = !copied.is_empty();
             names.extend(copied);
         }

@@ -112,6 +112,16 @@ fn table_that_is_delivered_or_like_a_delivered_one_is_no_copy() {
 }
 
 #[test]
+fn delivered_table_is_a_twin_before_its_definition_is_stored() {
+    let mut task = running(excluding("customers"));
+    task.columns = [1, 2, 3].map(|oid| (oid, CUSTOMERS)).into();
+    task.join(2, "suppliers");
+    let tables: [(u32, &str, &[u32]); 3] =
+        [(1, "customers", &[]), (2, "suppliers", &[]), (3, "partners", &[])];
+    assert_eq!(task.review(&tables), NONE);
+}
+
+#[test]
 fn partitions_of_a_copy_wait() {
     let mut task = Task { selects_leaves: true, ..running(filtering("customers")) };
     let tables: [(u32, &str, &[u32]); 3] =
