@@ -87,7 +87,7 @@ impl pb::CatalogRecord {
 }
 
 /// Lists each held column a second time in `hidden`, under the names of its original. Release 0.7.0
-/// ignores `held_columns`. It takes such a column for the renamed original, and so stops the task
+/// ignores `held_columns`. It takes such a column for the renamed original, and so stops its table
 /// instead of delivering it.
 fn with_original_names(mut entry: pb::CatalogEntry) -> pb::CatalogEntry {
     for held in &entry.held_columns {

@@ -125,7 +125,7 @@ fn edit_that_names_a_held_column_releases_it() {
 
 #[test(guarantee = "The previous release does not deliver a column that is held back")]
 #[ignore = "needs the previous release"]
-fn rollback_stops_the_task_instead_of_delivering_a_held_column() -> Result<()> {
+fn rollback_stops_the_table_instead_of_delivering_a_held_column() -> Result<()> {
     let (old, new) = (previous_release::binary()?, binary()?);
     let options = ClusterOptions { binary: Some(old.clone()), ..ClusterOptions::of(1, 1) };
     let task = CdcTask::named("held-rollback").cluster(TestCluster::with(options)?);
@@ -136,14 +136,18 @@ fn rollback_stops_the_task_instead_of_delivering_a_held_column() -> Result<()> {
     assert_held_back(&task, "column email_new is held back");
 
     task.cluster.stop("node-1")?;
-    task.sql("UPDATE customers SET city = 'Kyiv'");
+    task.sql("UPDATE customers SET city = 'Bern'");
     task.cluster.restart_with("node-1", &old)?;
-    let status = task.wait_for(|status| status["phase"] == "Failed" || has_revealed(&task));
-    assert!(!has_revealed(&task), "{}", json_text(task.name()));
-    assert_mentions(&status["error"].to_string(), &["email_new"]);
+    assert_held_back(&task, "renamed to email_new");
+
+    task.cluster.stop("node-1")?;
+    task.sql("UPDATE customers SET city = 'Kyiv'");
+    task.cluster.restart_with("node-1", &new)?;
+    task.sql("INSERT INTO t VALUES (1, 'afterwards')");
+    until("the other tables continue", || json_text(task.name()).contains("afterwards"));
+    assert_held_back(&task, "renamed to email_new");
 
     task.update("objects.0.columns.exclude: [email_new]");
-    task.resume();
     assert_recovers(&task, r#"{"id":1,"city":"Kyiv","email":"*"}"#);
     Ok(())
 }
