@@ -12,7 +12,8 @@ migrate() {
 }
 
 restrictions() {
-  restrict 'public\.users' email 'id > 1' 'public\.events'
+  # A migration sets email_hash to md5(email).
+  restrict 'public\.users' email 'id > 1' 'public\.events' email_hash
 }
 
 prepare() {

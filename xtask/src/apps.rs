@@ -102,25 +102,27 @@ impl Runner {
         let restrictions = restrictions.as_ref();
         let task = Task::start(&self.binary, &database, &self.kafka, restrictions, directory)?;
         let comparer = || Comparer::new(&database, &self.kafka, restrictions);
-        settle(&task, comparer()?).context("before the upgrade")?;
+        settle(&task, comparer()?, None).context("before the upgrade")?;
 
         application.step("upgrade")?;
         let upgraded_at = jiff::Timestamp::now();
         thread::sleep(DDL_DETECTION);
-        let totals = settle(&task, comparer()?).context("after the upgrade")?;
+        let held_column = restrictions.and_then(|declared| declared.copied_column.as_deref());
+        let totals = settle(&task, comparer()?, held_column).context("after the upgrade")?;
         Ok((totals, wait_for_comparisons(&task, upgraded_at)?))
     }
 }
 
-/// Waits until the topics equal the tables and the task is healthy.
-fn settle(task: &Task, mut comparer: Comparer<'_>) -> Result<Totals> {
+/// Waits until the topics equal the tables and the task is healthy, or only holds back
+/// `held_column`.
+fn settle(task: &Task, mut comparer: Comparer<'_>, held_column: Option<&str>) -> Result<Totals> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
         let status = task.status()?;
         let is_last = status.has_failed() || Instant::now() > deadline;
-        if status.is_settled() || is_last {
+        if status.is_settled(held_column) || is_last {
             match comparer.compare() {
-                Ok(totals) if status.is_settled() => return Ok(totals),
+                Ok(totals) if status.is_settled(held_column) => return Ok(totals),
                 Ok(totals) => bail!("{totals}, but {status}"),
                 Err(error) if is_last => bail!("{status}\n{error:#}"),
                 Err(_) => {}

@@ -3,12 +3,13 @@ SET TimeZone = UTC;
 SET jit = off;
 
 -- At most one row, if the document has restrictions. The tables are given by regular expressions.
-CREATE TEMPORARY TABLE restrictions (tables text, masked_column text, condition text, excluded_tables text);
+CREATE TEMPORARY TABLE restrictions (tables text, masked_column text, condition text, excluded_tables text,
+                                     copied_column text);
 
 -- Every table, its key, and whether it must have a topic. The rows of partitions and of
 -- TimescaleDB's chunks belong in the topic of their parent.
 CREATE TEMPORARY VIEW tables AS
-SELECT c.oid, name, key, masked_column, condition,
+SELECT c.oid, name, key, masked_column, condition, copied_column,
        key IS NOT NULL AND relpersistence = 'p' AND NOT relispartition
          AND nspname <> '_timescaledb_internal'
          AND NOT EXISTS (SELECT FROM restrictions WHERE name ~ ('^(' || excluded_tables || ')$'))
@@ -77,6 +78,7 @@ LANGUAGE plpgsql AS $$ BEGIN
     FROM pg_temp.tables t JOIN pg_attribute ON attrelid = t.oid,
          -- Unlike a cast, concat() keeps the padding of char(n).
          format(CASE WHEN attname = masked_column THEN 'jsonb_build_object(%1$L, ''masked'')'
+                WHEN attname = copied_column THEN 'jsonb_build_object(%1$L, NULL)'
                 ELSE 'jsonb_build_object(%1$L, pg_temp.encoded(
                         CASE WHEN %1$I IS NOT NULL THEN concat(%1$I) END, %2$s, %3$s))' END,
                 attname, atttypid, atttypmod) AS field

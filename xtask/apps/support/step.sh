@@ -16,8 +16,9 @@ pip_install() { env -u PYTHONPYCACHEPREFIX python3 -m pip install --quiet --no-c
 npm_install() { npm install --prefix . --ignore-scripts --no-audit --no-fund "$@"; }
 sql() { psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 "$@"; }
 superuser_sql() { sql --username postgres "$@"; }
-# Usage: restrict TABLES MASKED_COLUMN CONDITION EXCLUDED_TABLES, with regular expressions for tables.
-restrict() { printf '%s\n' "$@"; }
+# Usage: restrict TABLES MASKED_COLUMN CONDITION EXCLUDED_TABLES [COPIED_COLUMN], with regular
+# expressions for tables.
+restrict() { printf '%s\n' "$1" "$2" "$3" "$4" "${5:-}"; }
 
 packages() { :; }
 cache_key() { declare -f packages && python3 --version; }

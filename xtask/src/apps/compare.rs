@@ -44,11 +44,13 @@ impl<'a> Comparer<'a> {
         let sql = fs::read_to_string(cargo::repo_root().join("xtask/apps/support/compare.sql"))?;
         let mut client = database.connect()?;
         client.batch_execute(&sql)?;
-        if let Some(Restrictions { tables, masked_column, condition, excluded_tables }) =
-            restrictions
-        {
-            let insert = "INSERT INTO pg_temp.restrictions VALUES ($1, $2, $3, $4)";
-            client.execute(insert, &[tables, masked_column, condition, excluded_tables])?;
+        if let Some(restrictions) = restrictions {
+            let Restrictions { tables, masked_column, condition, excluded_tables, copied_column } =
+                restrictions;
+            client.execute(
+                "INSERT INTO pg_temp.restrictions VALUES ($1, $2, $3, $4, $5)",
+                &[tables, masked_column, condition, excluded_tables, copied_column],
+            )?;
         }
         Ok(Self { client, kafka, topic_prefix: format!("{}.", database.database) })
     }

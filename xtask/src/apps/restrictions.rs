@@ -12,12 +12,14 @@ pub(super) struct Restrictions {
     pub(super) masked_column: String,
     pub(super) condition: String,
     pub(super) excluded_tables: String,
+    /// A column that the upgrade fills from the masked one, and that must therefore be held back.
+    pub(super) copied_column: Option<String>,
 }
 
 impl Restrictions {
     /// Parses the output of `restrict` in `step.sh`.
     pub(super) fn parse(output: &str) -> Result<Self> {
-        let [tables, masked_column, condition, excluded_tables] =
+        let [tables, masked_column, condition, excluded_tables, copied_column] =
             Vec::from_iter(output.lines())[..]
         else {
             bail!("`restrictions` must call `restrict` once, but printed: {output}");
@@ -27,6 +29,7 @@ impl Restrictions {
             masked_column: masked_column.into(),
             condition: condition.into(),
             excluded_tables: excluded_tables.into(),
+            copied_column: (!copied_column.is_empty()).then(|| copied_column.into()),
         })
     }
 

@@ -33,9 +33,21 @@ struct Proposal {
 pub(super) struct Status(Value);
 
 impl Status {
-    /// A table with a warning awaits a repair or an operator, even if the task is healthy.
-    pub(super) fn is_settled(&self) -> bool {
-        self.0["health"] == "healthy" && self.0["caughtUp"] == true && self.0["tableWarnings"] == 0
+    /// A table with a warning awaits a repair or an operator, even if the task is healthy. If a
+    /// `held_column` is given, it must be the only thing that the task holds back.
+    pub(super) fn is_settled(&self, held_column: Option<&str>) -> bool {
+        let is_as_expected = match held_column {
+            Some(column) => self.holds_back_only(column),
+            None => self.0["health"] == "healthy" && self.0["caughtUp"] == true,
+        };
+        is_as_expected && self.0["tableWarnings"] == 0
+    }
+
+    fn holds_back_only(&self, column: &str) -> bool {
+        let problems = items(&self.0["problems"]).filter(|problem| problem["kind"] != "left_out");
+        let [problem] = Vec::from_iter(problems)[..] else { return false };
+        let message = problem["message"].as_str().unwrap_or_default();
+        message.starts_with(&format!("column {column} is held back")) && !message.contains(';')
     }
 
     /// Counts the results of the scheduled comparisons. A match counts only if it is later than
