@@ -347,6 +347,7 @@ mod tests {
             pending_after(|task| task.problems.push(problem))
         };
         assert_eq!(with_problem("partly_blocked", "SourceState").unwrap(), "table public.t: fails");
+        assert!(with_problem("topic_differs", "changes_skipped").is_some());
         assert_eq!(with_problem("partly_blocked", "target_transaction"), None);
         assert_eq!(with_problem("topic_differs", "differs"), None);
     }

@@ -221,7 +221,9 @@ fn filter_outside_the_new_replica_identity_stops_no_other_table() {
     });
     task.sql("INSERT INTO t VALUES (2, 'x')");
     wait_for_drift(&task, "u", "changes_skipped");
-    assert_eq!(task.ids(), [1, 2]);
+    task.exits("wait --for caught-up --timeout 3s", 6, &["public.u"]);
+    until("the other table continues", || task.ids_in(task.name()).contains(&2));
+    assert_eq!(task.ids_in(task.name()), [1, 2]);
 }
 
 #[test]
@@ -235,7 +237,8 @@ fn renamed_excluded_column_is_withheld_and_stops_no_other_table() {
     );
     task.sql("ALTER TABLE u ADD more int; INSERT INTO u VALUES (3); INSERT INTO t VALUES (4)");
     wait_for_drift(&task, "u", "changes_skipped");
-    assert_eq!(task.ids(), [1, 4]);
+    until("the other table continues", || task.ids_in(task.name()).contains(&4));
+    assert_eq!(task.ids_in(task.name()), [1, 4]);
 }
 
 #[test]
