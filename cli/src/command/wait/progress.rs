@@ -92,7 +92,9 @@ impl WaitDisplay {
                 && self.warned.len() < WARNINGS_MAX
                 && self.warned.insert((table.oid, fault.kind))
             {
-                let mut text = format!("table {} is waiting: {}", table.name, fault.message);
+                // A table with a held column has an error, but streams.
+                let state = if table.state == TableState::Streaming { "" } else { " is waiting" };
+                let mut text = format!("table {}{state}: {}", table.name, fault.message);
                 if !fault.remedy.is_empty() {
                     text.push_str(&format!("; fix: {}", fault.remedy));
                 }

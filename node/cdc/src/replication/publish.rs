@@ -543,10 +543,11 @@ pub fn renamed(publication: &str, was: &TableName, now: &TableName) -> Fault {
 }
 
 /// The remedy for a renamed table.
-const RENAMED_REMEDY: &str = "unless a pattern matches the table's new name, rename it back or \
-    put the new name in the task's objects. In each case, nothing is lost from the renamed table. \
-    If another table now has the old name, that table needs a snapshot, or only its changes after \
-    the resume are delivered";
+const RENAMED_REMEDY: &str = "rename it back, or list its new name in the task's objects, with \
+    the restrictions of the old name. A pattern that matches the new name suffices only if it has \
+    those restrictions. In each case, nothing is lost from the renamed table. If another table now \
+    has the old name, and the task takes no snapshots, only that table's changes after the resume \
+    are delivered";
 
 #[cfg(test)]
 mod tests;

@@ -76,6 +76,8 @@ impl DecodeError {
 impl From<DecodeError> for Fault {
     fn from(error: DecodeError) -> Self {
         let object = match &error.relation {
+            // The check of a snapshot's table has no position.
+            Some(table) if error.lsn == Lsn(0) => format!("table {table}"),
             Some(table) => format!("table {table} at {}", error.lsn),
             None => format!("replication stream at {}", error.lsn),
         };
