@@ -29,6 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const DDL_DETECTION: Duration = Duration::from_secs(15);
 /// How long scheduled comparisons continue after an upgrade, unless all tables have had one.
 const COMPARISON_TIME: Duration = Duration::from_secs(120);
+/// A scheduled comparison mostly sleeps, so that of a large table takes minutes on a busy machine.
+const FIRST_MATCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Args)]
 pub(crate) struct AppsArguments {
@@ -133,10 +135,11 @@ fn settle(task: &Task, mut comparer: Comparer<'_>, held_column: Option<&str>) ->
 }
 
 fn wait_for_comparisons(task: &Task, since: jiff::Timestamp) -> Result<Comparisons> {
-    let deadline = Instant::now() + COMPARISON_TIME;
+    let started = Instant::now();
     loop {
         let comparisons = task.status()?.comparisons(since)?;
-        if comparisons.waiting == 0 || Instant::now() > deadline {
+        let limit = if comparisons.matched > 0 { COMPARISON_TIME } else { FIRST_MATCH_TIMEOUT };
+        if comparisons.waiting == 0 || started.elapsed() > limit {
             ensure!(comparisons.matched > 0, "no scheduled comparison has matched: {comparisons}");
             return Ok(comparisons);
         }
