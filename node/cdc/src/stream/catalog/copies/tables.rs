@@ -62,26 +62,32 @@ impl<'a> RestrictedTableIndex<'a> {
         let words = NameWords::of(&table.name.table);
         let columns = column_hashes(table.columns.iter().copied());
 
-        let mut originals = self.named_in(&words, &table.name.schema, &columns);
+        let restricting = |originals: Vec<Original<'a>>| {
+            let others = originals.into_iter().filter(|(oid, _)| *oid != table.oid);
+            let mut names: Vec<_> =
+                others.flat_map(|(_, original)| &original.restricted_as).collect();
+            names.sort_unstable();
+            names.dedup();
+            names.retain(|name| table.check(rules, stored, [*name]).is_err());
+            names
+        };
+
         // Tables often have equal columns by design, such as those of several tenants. Equal
-        // columns therefore say nothing about a table that the first listing finds, or that is like
-        // a delivered one.
+        // columns therefore say nothing about a table whose name shows its original, that the first
+        // listing finds, or that is like a delivered one.
+        let mut names = restricting(self.named_in(&words, &table.name.schema, &columns));
         let is_first_listing = stored.known.is_empty() && stored.restricted.is_empty();
-        let similar =
-            if is_first_listing { Vec::new() } else { self.shaped_like(&words, &columns) };
-        if !similar.is_empty() && !has_delivered_twin(table, &columns, rules, stored, described) {
-            originals.extend(similar);
-        }
-        // The document selects the name of a delivered table on purpose.
-        if originals.is_empty() || table.has_delivered_name(stored) {
-            return Vec::new();
+        if names.is_empty() && !is_first_listing {
+            names = restricting(self.shaped_like(&words, &columns));
+            if !names.is_empty() && has_delivered_twin(table, &columns, rules, stored, described) {
+                return Vec::new();
+            }
         }
 
-        let others = originals.into_iter().filter(|(oid, _)| *oid != table.oid);
-        let mut names: Vec<_> = others.flat_map(|(_, original)| &original.restricted_as).collect();
-        names.sort_unstable();
-        names.dedup();
-        names.retain(|name| table.check(rules, stored, [*name]).is_err());
+        // The document selects the name of a delivered table on purpose.
+        if names.is_empty() || table.has_delivered_name(stored) {
+            return Vec::new();
+        }
         names.into_iter().cloned().collect()
     }
 
@@ -114,8 +120,8 @@ impl<'a> RestrictedTableIndex<'a> {
     }
 }
 
-/// Whether the task delivers a table with the same `columns`, and at least as much of it as it
-/// would of `table`.
+/// Whether the task delivers a table that `table` is like, and at least as much of it as it would
+/// of `table`. That table has the same `columns`, or `table` is named as its copy.
 fn has_delivered_twin(
     table: &SelectedTable<'_>,
     columns: &[u32],
@@ -123,15 +129,22 @@ fn has_delivered_twin(
     stored: &TablePositions,
     described: &ColumnNames,
 ) -> bool {
+    let words = NameWords::of(&table.name.table);
+    let is_named_after = |twin: &TableDefinition| {
+        TableName::displayed_as(&twin.name)
+            .any(|name| words.containing(&NameWords::of(&name.table)) == Some(NameMatch::MarksCopy))
+    };
     stored.known.keys().any(|oid| {
-        let twin_columns: Vec<_> = match stored_definition(stored, *oid) {
-            Some(twin) => twin.columns.iter().map(|column| column.name.as_str()).collect(),
-            None => described.get(oid).into_iter().flatten().map(String::as_str).collect(),
+        let definition = stored_definition(stored, *oid);
+        let twin_columns = match definition {
+            Some(twin) => column_hashes(twin.columns.iter().map(|column| column.name.as_str())),
+            None => column_hashes(described.get(oid).into_iter().flatten().map(String::as_str)),
         };
+        let is_alike = twin_columns == columns
+            || (ColumnOverlap::of(columns, &twin_columns).confirms(Some(NameMatch::Contains))
+                && definition.is_some_and(is_named_after));
         let names = stored.restricted.get(oid).into_iter().flat_map(|twin| &twin.restricted_as);
-        twin_columns.len() == columns.len()
-            && column_hashes(twin_columns) == columns
-            && table.check(rules, stored, names).is_ok()
+        is_alike && table.check(rules, stored, names).is_ok()
     })
 }
 

@@ -28,6 +28,14 @@ fn running(rules: Vec<ObjectRule>) -> Task {
     task
 }
 
+fn define(task: &mut Task, oid: u32, table: &str, columns: &str) {
+    let columns = columns.split(' ');
+    let columns = columns.map(|name| ColumnDefinition { name: name.into(), ..Default::default() });
+    let name = name(table).to_string();
+    let definition = TableDefinition { name, columns: columns.collect(), ..Default::default() };
+    task.state.describe(TableOid(oid), |entry| entry.definition = Some(definition));
+}
+
 #[test]
 fn new_table_waits_only_if_it_looks_like_a_copy() {
     for (table, columns, waits) in [
@@ -101,10 +109,7 @@ fn table_that_is_delivered_or_like_a_delivered_one_is_no_copy() {
     let mut task = running(excluding("customers"));
     task.columns = [1, 2, 3].map(|oid| (oid, CUSTOMERS)).into();
     task.join(2, "customers_old");
-    let columns = CUSTOMERS.split(' ');
-    let columns = columns.map(|name| ColumnDefinition { name: name.into(), ..Default::default() });
-    let definition = TableDefinition { columns: columns.collect(), ..Default::default() };
-    task.state.describe(TableOid(2), |entry| entry.definition = Some(definition));
+    define(&mut task, 2, "customers_old", CUSTOMERS);
 
     let tables: [(u32, &str, &[u32]); 3] =
         [(1, "customers", &[]), (2, "customers_old", &[]), (3, "suppliers", &[])];
@@ -119,6 +124,24 @@ fn delivered_table_is_a_twin_before_its_definition_is_stored() {
     let tables: [(u32, &str, &[u32]); 3] =
         [(1, "customers", &[]), (2, "suppliers", &[]), (3, "partners", &[])];
     assert_eq!(task.review(&tables), NONE);
+}
+
+#[test]
+fn rebuilt_table_is_no_copy_of_another_table_with_its_columns() {
+    let other_filter = ObjectRule { filter: "id > 9".into(), ..entry("suppliers") };
+    for own_rules in [vec![other_filter], Vec::new()] {
+        let expected = Vec::from_iter(own_rules.first().map(|_| "suppliers_new"));
+        let mut task = running([own_rules, filtering("customers")].concat());
+        task.columns.extend([(2, CUSTOMERS), (3, "id name email city created_at tier")]);
+        task.join(1, "customers");
+        task.join(2, "suppliers");
+        define(&mut task, 2, "suppliers", CUSTOMERS);
+
+        let tables: [(u32, &str, &[u32]); 3] =
+            [(1, "customers", &[]), (2, "suppliers", &[]), (3, "suppliers_new", &[])];
+        assert_eq!(task.review(&tables), expected);
+        assert_eq!(task.review(&[(1, "customers", &[]), (3, "suppliers", &[])]), NONE);
+    }
 }
 
 #[test]
