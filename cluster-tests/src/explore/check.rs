@@ -172,9 +172,8 @@ impl Run<'_> {
 
                 let problem = match found.map(|at| rows.swap_remove(at)) {
                     None => Some("is missing".to_owned()),
-                    Some(row) => {
-                        wrong_field(expected, &row.fields).map(|it| format!("differs in {it}"))
-                    }
+                    Some(row) => wrong_field(expected, &row.fields)
+                        .map(|field| format!("differs in {field} from {:?}", row.fields)),
                 };
                 differences.extend(problem.map(|problem| Difference {
                     tables: vec![table.name.clone()],

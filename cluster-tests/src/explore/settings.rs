@@ -82,6 +82,11 @@ impl Settings {
         !self.document["format"]["debeziumVersion"].is_null()
     }
 
+    pub(super) fn writes_null_as_default(&self) -> bool {
+        let format = &self.document["format"];
+        format["nullAsDefault"].as_bool().unwrap_or(format["debeziumVersion"].is_string())
+    }
+
     pub(super) fn is_flattened(&self) -> bool {
         self.document["format"]["flatten"].is_object()
     }

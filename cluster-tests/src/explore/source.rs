@@ -134,17 +134,24 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
            (SELECT inhparent::regclass::text FROM pg_inherits WHERE inhrelid = c.oid AND relispartition),
            oid, relreplident = 'f',
            (SELECT nullif(atttypid, 'text'::regtype::oid) FROM pg_attribute
-            WHERE attrelid = c.oid AND attname = 'card' AND $2)
+            WHERE attrelid = c.oid AND attname = 'card' AND $2),
+           ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasdef)
          FROM pg_class c WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p')";
 
     let mut tables = Vec::new();
     for table in client.query(query, &[&settings.selects_leaves(), &settings.masks("card")])? {
         let (name, literal, unknown): (String, Vec<String>, Vec<String>) =
             (table.get(0), table.get(3), table.get(4));
+        let defaulted: Vec<String> = table.get(9);
         let omits_unknown = settings.json()["format"]["unknownTypes"] == false;
         let expected = |column: &str, value: Option<&str>| match value {
             _ if omits_unknown && unknown.iter().any(|it| it == column) => None,
             _ if column == "note" && settings.masks("note") => Some(Expected::Text("*".into())),
+            None if settings.writes_null_as_default()
+                && defaulted.iter().any(|name| name == column) =>
+            {
+                None
+            }
             None => Some(Expected::Null),
             Some(text) if literal.iter().any(|it| it == column) => {
                 Some(Expected::Text(text.to_owned()))
