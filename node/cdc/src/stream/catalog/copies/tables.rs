@@ -78,9 +78,10 @@ impl<'a> RestrictedTableIndex<'a> {
         let mut names = restricting(self.named_in(&words, &table.name.schema, &columns));
         let is_first_listing = stored.known.is_empty() && stored.restricted.is_empty();
         if names.is_empty() && !is_first_listing {
-            names = restricting(self.shaped_like(&words, &columns));
-            if !names.is_empty() && has_delivered_twin(table, &columns, rules, stored, described) {
-                return Vec::new();
+            let similar = self.shaped_like(&words, &columns);
+            if !similar.is_empty() && !has_delivered_twin(table, &columns, rules, stored, described)
+            {
+                names = restricting(similar);
             }
         }
 
