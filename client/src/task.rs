@@ -7,8 +7,7 @@ use tidewire_proto::convert::{ConvertError, each};
 use tidewire_proto::position::v1::Backlog;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::{
-    ByteSize, Counters, DriftCause, Phase, ProblemKind, SourceFailover, TableReport, TopicProblem,
-    TopicVerdict,
+    ByteSize, Counters, Phase, ProblemKind, SourceFailover, TableReport, TopicProblem, TopicVerdict,
 };
 
 use crate::status::{ParsedTask, ReportedTaskKind};
@@ -113,9 +112,7 @@ pub fn caught_up(task: &pb::Task) -> bool {
 /// The records behind another producer's open transaction are delivered, although they are hidden.
 #[must_use]
 pub fn holds_back_data(problem: &wire::Problem) -> bool {
-    let is_blocked = problem.kind == ProblemKind::PartlyBlocked.as_str();
-    (is_blocked && problem.cause != "target_transaction")
-        || problem.cause == DriftCause::ChangesSkipped.as_str()
+    problem.kind == ProblemKind::PartlyBlocked.as_str() && problem.cause != "target_transaction"
 }
 
 /// Returns the tables in a task's shard reports, sorted by name.

@@ -9,10 +9,10 @@ use std::time::Duration;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, optional, parsed};
 use tidewire_proto::position::v1::SourceEnd;
-use tidewire_proto::task::v1::TableState;
+use tidewire_proto::task::v1::{TableReport, TableState};
 use tidewire_shared::status::precheck::{CheckItem, PrecheckReport};
 use tidewire_shared::status::topic_hold::late_records_remedy;
-use tidewire_shared::{Desired, Phase, Remedy, TopicHold};
+use tidewire_shared::{Desired, DriftCause, Phase, Remedy, TopicHold};
 use tonic::Status;
 
 use self::catch_up::CatchUpWait;
@@ -227,10 +227,19 @@ impl TaskWait {
         {
             Some(format!("{}: {}", problem.object, problem.message))
         } else {
-            let table = tables.find(|table| table.state() == TableState::Waiting)?;
-            Some(format!("table {} is waiting", table.name))
+            tables.find_map(describe_if_held_back)
         }
     }
+}
+
+/// Describes a table that waits, or whose changes have been skipped.
+fn describe_if_held_back(table: &TableReport) -> Option<String> {
+    if table.state() == TableState::Waiting {
+        return Some(format!("table {} is waiting", table.name));
+    }
+    let skipped = DriftCause::ChangesSkipped.as_str();
+    let drift = table.drift.iter().find(|drift| drift.cause == skipped)?;
+    Some(format!("table {}: {}", table.name, drift.message))
 }
 
 /// Whether the task runs, has seen its latest snapshot request, and has no snapshot left. Tables
@@ -279,8 +288,8 @@ fn pending_snapshots(task: &pb::Task) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_proto::position::v1::PartitionEnd;
-    use tidewire_proto::task::v1::{Problem, ShardReport, TableReport, TopicProblem};
+    use tidewire_proto::position::v1::{Drift, PartitionEnd};
+    use tidewire_proto::task::v1::{Problem, ShardReport, TopicProblem};
     use tidewire_shared::status::precheck::CheckResult;
 
     use super::*;
@@ -336,6 +345,14 @@ mod tests {
         assert_eq!(with_state(TableState::Waiting).unwrap(), "table public.vault is waiting");
         assert_eq!(with_state(TableState::LeftOut), None);
 
+        let with_drift = |cause: &str| {
+            let drift = vec![Drift { cause: cause.into(), message: "lacks rows".into() }];
+            let table = TableReport { name: "public.t".into(), drift, ..Default::default() };
+            pending_after(|task| report_of(task).tables.push(table))
+        };
+        assert_eq!(with_drift("changes_skipped").unwrap(), "table public.t: lacks rows");
+        assert_eq!(with_drift("rewritten"), None);
+
         let with_problem = |kind: &str, cause: &str| {
             let problem = Problem {
                 kind: kind.into(),
@@ -347,7 +364,6 @@ mod tests {
             pending_after(|task| task.problems.push(problem))
         };
         assert_eq!(with_problem("partly_blocked", "SourceState").unwrap(), "table public.t: fails");
-        assert!(with_problem("topic_differs", "changes_skipped").is_some());
         assert_eq!(with_problem("partly_blocked", "target_transaction"), None);
         assert_eq!(with_problem("topic_differs", "differs"), None);
     }

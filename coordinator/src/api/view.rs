@@ -16,8 +16,8 @@ use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
 use tidewire_shared::version::Feature;
 use tidewire_shared::{
-    AlertRule, MonotonicTime, Phase, ShardId, TableReport, TableState, TaskId, TopicHold,
-    whole_millis,
+    AlertRule, DriftCause, MonotonicTime, Phase, ShardId, TableReport, TableState, TaskId,
+    TopicHold, whole_millis,
 };
 
 use super::task::rewindable;
@@ -131,7 +131,10 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
         term.problems(state, task, now.monotonic).into_iter().map(Into::into).collect();
     let tables = term.observed.tables(task, now.monotonic);
     let is_held_back = problems.iter().any(holds_back_data)
-        || tables.iter().any(|table| table.state == TableState::Waiting);
+        || tables.iter().any(|table| {
+            table.state == TableState::Waiting
+                || table.drift.iter().any(|drift| drift.cause == DriftCause::ChangesSkipped)
+        });
     // A shard reports on the tables and topics that it reads. It is not caught up while others are
     // held back, or until its report reflects the latest snapshot or repair request.
     for report in shards.iter_mut().flat_map(|shard| &mut shard.report) {

@@ -139,12 +139,10 @@ fn table_error(table: &TableReport) -> Option<Problem> {
 }
 
 /// Returns one problem for all warnings of a table. Its kind and cause are those of the most
-/// harmful warning, which has the lowest [`ProblemKind`]. Skipped changes come first within their
-/// kind, because they keep the task from catching up.
+/// harmful warning, which has the lowest [`ProblemKind`].
 fn warning_problem(task: &PostgresTask, table: &TableReport, flags: &str) -> Option<Problem> {
-    let causes = table.drift.iter().map(|drift| drift.cause);
-    let cause = causes
-        .min_by_key(|cause| (problem_kind_of(*cause), *cause != DriftCause::ChangesSkipped))?;
+    let cause =
+        table.drift.iter().map(|drift| drift.cause).min_by_key(|cause| problem_kind_of(*cause))?;
     let warning = table.warning_for(task.name.as_str(), flags)?;
     Some(of_object(problem_kind_of(cause), "table", &table.name, warning).caused_by(cause.as_str()))
 }

@@ -85,7 +85,11 @@ fn hidden_column_that_was_renamed_stays_hidden_on_another_server() {
     drop(task.output("recover --yes --timeout 5s"));
     task.sql("INSERT INTO t VALUES (2, 'secret')");
     wait_for_table(&task, "t", |table| table.to_string().contains("remark"));
-    task.catch_up();
+    // The task cannot catch up, so another table shows that the stream has passed that row.
+    task.sql("CREATE TABLE then_more (id int PRIMARY KEY)");
+    wait_for_table(&task, "then_more", |table| table["state"] == "streaming");
+    task.sql("INSERT INTO then_more VALUES (1)");
+    until("a later row is delivered", || json_text(&task.name).contains("then_more"));
     assert!(!json_text(&task.name).contains("secret"));
     task.run("delete --yes");
 }
