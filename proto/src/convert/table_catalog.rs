@@ -90,15 +90,15 @@ impl pb::CatalogRecord {
 /// ignores `held_columns`. It takes such a column for the renamed original, and so stops its table
 /// instead of delivering it.
 fn with_original_names(mut entry: pb::CatalogEntry) -> pb::CatalogEntry {
-    for held in &entry.held_columns {
-        if let Some(index) = entry.hidden.iter().position(|column| column.name == held.name) {
-            let as_original = pb::HiddenColumn {
-                table: held.original_table.clone(),
-                name: held.original.clone(),
-                ..entry.hidden[index]
-            };
-            entry.hidden.insert(index + 1, as_original);
-        }
+    for column in std::mem::take(&mut entry.hidden) {
+        let held = entry.held_columns.iter().find(|held| held.name == column.name);
+        let as_original = held.map(|held| pb::HiddenColumn {
+            table: held.original_table.clone(),
+            name: held.original.clone(),
+            ..column
+        });
+        entry.hidden.push(column);
+        entry.hidden.extend(as_original);
     }
     entry
 }

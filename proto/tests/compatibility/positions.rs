@@ -554,17 +554,19 @@ fn held_column_stays_hidden_if_the_previous_release_rewrites_its_entry() {
         original: "note".into(),
         original_table: "public.t".into(),
     };
-    let entry = CatalogEntry {
+    let mut entry = CatalogEntry {
         hidden: vec![hidden(2, "note"), hidden(3, "note_new")],
         held_columns: vec![column],
         ..Default::default()
     };
     assert_catalog_entry("0.8.0/position-catalog-held-column.binpb", &entry);
 
+    // A column that was dropped and added again has both numbers.
+    entry.hidden.push(hidden(4, "note_new"));
     let mut rewritten = v1::CatalogRecord::new(TableOid(16_400), &entry).entry.expect("an entry");
     rewritten.held_columns.clear();
     let rewritten = CatalogEntry::try_from(rewritten).expect("valid");
-    assert_eq!(rewritten.hidden, [hidden(2, "note"), hidden(3, "note")]);
+    assert_eq!(rewritten.hidden, [2, 3, 4].map(|number| hidden(number, "note")));
 }
 
 #[test]
