@@ -84,7 +84,7 @@ impl Settings {
 
     pub(super) fn writes_null_as_default(&self) -> bool {
         let format = &self.document["format"];
-        format["nullAsDefault"].as_bool().unwrap_or(format["debeziumVersion"].is_string())
+        format["nullAsDefault"].as_bool().unwrap_or_else(|| format["debeziumVersion"].is_string())
     }
 
     pub(super) fn is_flattened(&self) -> bool {

@@ -122,7 +122,8 @@ impl<'a> RestrictedTableIndex<'a> {
 }
 
 /// Whether the task delivers a table that `table` is like, and at least as much of it as it would
-/// of `table`. That table has the same `columns`, or `table` is named as its copy.
+/// of `table`. That table has the same `columns`, or `table` is named as its copy in the same
+/// schema.
 fn has_delivered_twin(
     table: &SelectedTable<'_>,
     columns: &[u32],
@@ -132,8 +133,10 @@ fn has_delivered_twin(
 ) -> bool {
     let words = NameWords::of(&table.name.table);
     let is_named_after = |twin: &TableDefinition| {
-        TableName::displayed_as(&twin.name)
-            .any(|name| words.containing(&NameWords::of(&name.table)) == Some(NameMatch::MarksCopy))
+        TableName::displayed_as(&twin.name).any(|name| {
+            name.schema == table.name.schema
+                && words.containing(&NameWords::of(&name.table)) == Some(NameMatch::MarksCopy)
+        })
     };
     stored.known.keys().any(|oid| {
         let definition = stored_definition(stored, *oid);

@@ -145,6 +145,17 @@ fn rebuilt_table_is_no_copy_of_another_table_with_its_columns() {
 }
 
 #[test]
+fn namesake_in_another_schema_does_not_release_a_copy() {
+    let mut task = running(vec![ObjectRule { exclude: vec![glob("customers")], ..entry("*.*") }]);
+    task.columns.extend([(2, "id name city"), (3, CUSTOMERS)]);
+    task.join(2, "api.customers");
+    define(&mut task, 2, "api.customers", "id name city");
+    let tables: [(u32, &str, &[u32]); 3] =
+        [(1, "customers", &[]), (2, "api.customers", &[]), (3, "backup.customers", &[])];
+    assert_eq!(task.review(&tables), ["customers"]);
+}
+
+#[test]
 fn partitions_of_a_copy_wait() {
     let mut task = Task { selects_leaves: true, ..running(filtering("customers")) };
     let tables: [(u32, &str, &[u32]); 3] =
