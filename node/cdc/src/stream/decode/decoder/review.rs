@@ -65,7 +65,8 @@ impl RelationReview<'_> {
     /// Examines the columns of a Relation message of transaction `xid`. Does nothing until the
     /// table has been looked up.
     pub(super) fn review_streamed_columns(&mut self, message: &RelationMessage<'_>, xid: Xid) {
-        let (tables, relations) = (self.tables, self.relations);
+        let tables = self.tables;
+        let relations = self.relations;
         let Some(rule) = hiding_rule(tables, message) else { return };
         if relations.needs_lookup(message, tables) {
             return;
