@@ -215,6 +215,8 @@ fn guide_rehearses_compares_takes_over_and_undoes() -> Result<()> {
 fn find_planted_differences(connector: &Connector) {
     let (task, topic) = ((cluster(), "orders-rehearsal"), format!("rehearsal.{}", connector.topic));
     let mut records = kafka().records(&topic);
+    // A tombstone has no LSN, so a repeated one after the last other tombstone is not compared.
+    records.retain(|record| record.value.is_some());
     let Record { partition, key, value, headers, .. } = records.swap_remove(records.len() / 2);
     let original = cluster().query(&connector.import("--rehearse"))["documents"][0].take();
     let plant = |topic: &str, change: &dyn Fn(&mut Value)| {
