@@ -132,10 +132,10 @@ fn check_keyless_table_is_deferred(task: &mut CdcTask) {
     task.wait_for_log(&["public.order_d: has no usable replica identity"]);
     // Other tables are still replicated, and the application can still update the new one.
     task.sql("UPDATE order_d SET amount = 31");
-    task.sql("INSERT INTO order_a VALUES (10, 90, 'goes on', 'x')");
+    task.sql("INSERT INTO order_a VALUES (10, 90, 'beside order_d', 'x')");
     // The task cannot catch up while a table waits.
     let topic = "objects.public.order_a";
-    until("the later row is delivered", || json_text(topic).contains("goes on"));
+    until("the later row is delivered", || json_text(topic).contains("beside order_d"));
     assert_eq!(task.kafka.records(topic).len(), 9);
     task.sql("ALTER TABLE order_d ADD PRIMARY KEY (id), REPLICA IDENTITY FULL");
     wait_until_published(task, "order_d");
