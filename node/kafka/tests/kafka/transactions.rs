@@ -193,6 +193,10 @@ fn full_queue_is_reported_and_drains() {
     let value = vec![7; 100_000];
     let mut full = 0;
     for _ in 0..2_000 {
+        // Stop early, so that the transaction ends before its timeout even under Valgrind.
+        if full > 1 {
+            break;
+        }
         while producer.send(&handle, 0, None, &value, &[]).expect("send") == SendOutcome::Full {
             full += 1;
             assert!(producer.wait_for_capacity(REQUEST_TIMEOUT).expect("queue capacity"));
