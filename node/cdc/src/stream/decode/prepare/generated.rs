@@ -59,9 +59,7 @@ pub(in crate::stream::decode) fn has_ambiguous_column(
     table: Option<&TableFacts>,
     catalog: &Catalog,
 ) -> bool {
-    // An `include` list delivers the columns that it names, whether or not they are generated.
-    let is_listed = !rule.columns.include.is_empty();
-    if !tables.omits_generated() || is_listed || !hides_any_column(message, rule) {
+    if !may_reveal_hidden_column(message, tables, rule) {
         return false;
     }
     let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
@@ -81,9 +79,19 @@ pub(in crate::stream::decode) fn may_precede_replacement(
     catalog: &Catalog,
 ) -> bool {
     let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
-    tables.omits_generated()
-        && hides_any_column(message, rule)
+    may_reveal_hidden_column(message, tables, rule)
         && may_have_replaced_column(message, rule, table, definition, |drop| drop.precedes(xid))
+}
+
+/// Whether a generated column of `message` could reveal a hidden one, if it is taken for ordinary.
+fn may_reveal_hidden_column(
+    message: &RelationMessage<'_>,
+    tables: &TaskTables,
+    rule: &TableRule,
+) -> bool {
+    // An `include` list delivers the columns that it names, whether or not they are generated.
+    let is_listed = !rule.columns.include.is_empty() && rule.columns.include_matching.is_empty();
+    tables.omits_generated() && !is_listed && hides_any_column(message, rule)
 }
 
 /// Whether a column that counts as dropped may have been renamed instead.
