@@ -90,7 +90,7 @@ fn may_reveal_hidden_column(
     rule: &TableRule,
 ) -> bool {
     // An `include` list delivers the columns that it names, whether or not they are generated.
-    let is_listed = !rule.columns.include.is_empty() && rule.columns.include_matching.is_empty();
+    let is_listed = !rule.columns.include.is_empty();
     tables.omits_generated() && !is_listed && hides_any_column(message, rule)
 }
 
