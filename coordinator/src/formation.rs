@@ -22,6 +22,7 @@ use tonic::{Code, Request, Status};
 use crate::config::CoordinatorConfig;
 use crate::raft::CoordinatorIdentity;
 use crate::raft::start::FIRST_ID;
+use crate::raft::upgrade::check_peer;
 use crate::random_id;
 
 /// Pause between rounds of join requests.
@@ -42,11 +43,12 @@ enum JoinOutcome {
     Unavailable(String),
 }
 
-/// Returns the newest cluster version that the sender of a request or an error supports.
+/// Returns the newest cluster version that the sender of a request or an error supports, or 0
+/// if it reports none.
 pub(crate) fn supported_version(metadata: &MetadataMap) -> u32 {
     let reported =
         metadata.get(version::METADATA_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
-    reported.unwrap_or(version::OLDEST)
+    reported.unwrap_or(0)
 }
 
 /// Joins or creates a cluster, retrying indefinitely. The Raft service sets `contacted_by` when an
@@ -56,8 +58,8 @@ pub(crate) fn supported_version(metadata: &MetadataMap) -> u32 {
 /// support.
 ///
 /// # Errors
-/// Fails if no cluster is configured, the leader rejects this coordinator, or bootstrapping would
-/// create a second cluster.
+/// Fails if no cluster is configured, the leader rejects this coordinator, a peer runs an
+/// unsupported release, or bootstrapping would create a second cluster.
 pub(crate) async fn join_or_create(
     config: &CoordinatorConfig,
     address: &str,
@@ -151,6 +153,7 @@ async fn try_join(
 ) -> Result<JoinOutcome, Fault> {
     let mut at = other.to_owned();
     for redirects in 0..REDIRECTS_MAX {
+        check_peer(dialer, &at).await?;
         let status = match request_join(config, address, &at, dialer).await {
             Ok(identity) => return Ok(JoinOutcome::Admitted(identity)),
             Err(status) => status,
@@ -158,7 +161,9 @@ async fn try_join(
         match status.code() {
             // A peer that redirects has a cluster, even if the leader it names has lost its data.
             Code::NotFound if redirects == 0 => {
-                return Ok(JoinOutcome::NoCluster(supported_version(status.metadata())));
+                let supported = supported_version(status.metadata());
+                version::check_member(format!("coordinator at {at}"), supported)?;
+                return Ok(JoinOutcome::NoCluster(supported));
             }
             Code::AlreadyExists | Code::PermissionDenied | Code::Unauthenticated => {
                 return Err(Fault::new(

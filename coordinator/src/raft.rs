@@ -28,6 +28,7 @@ mod snapshot;
 pub(crate) mod start;
 mod state_machine;
 mod types;
+pub(crate) mod upgrade;
 
 pub(crate) use handle::{ProposeError, RaftHandle, ReadError};
 pub(crate) use identity::CoordinatorIdentity;

@@ -245,6 +245,7 @@ async fn run_member(
     Err(tokio::select! {
         fault = handle.failed() => fault,
         fault = handle.stay_registered(address, &seeds) => fault,
+        Err(fault) = handle.reach_supported_version() => fault,
     })
 }
 

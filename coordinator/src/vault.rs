@@ -222,10 +222,6 @@ impl Vault {
     ) -> Result<pb::TaskSpec, Fault> {
         let mut spec = spec.clone();
         self.fill(state, spec.secrets_mut().into_iter().flatten())?;
-        // Nodes of release 0.1.0 enforce whatever budget they receive.
-        if let TaskSpec::PostgresToKafka(task) = &mut spec {
-            task.source.wal_budget = task.source.effective_wal_budget();
-        }
         Ok(spec.into())
     }
 }

@@ -177,18 +177,6 @@ groups:
           summary: Task {{ $labels.task }} has a problem of the kind {{ $labels.kind }}
           description: "`tidewire task get {{ $labels.task }}` shows its cause and the next step."
 
-      - alert: TidewireTaskRetrying
-        # Only a leader of release 0.2.0 reports a retrying task as anything but degraded.
-        expr: |
-          max by (cluster, task) (tidewire_task_phase{phase="Retrying"})
-          unless on (cluster, task) tidewire_task_health{health="degraded"}
-          unless on (cluster) tidewire_nodes{state="ready"} == 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: Task {{ $labels.task }} has been retrying for 5 minutes
-          description: Run `tidewire task get {{ $labels.task }}` for the cause and the fix.
-
       - alert: TidewireTaskDelayed
         expr: |
           max by (cluster, task) (tidewire_task_delay_seconds) > 60

@@ -34,15 +34,11 @@ impl ShardCommand {
     pub(crate) fn assign(assign: pb::Assign) -> Result<Self, Fault> {
         let shard = shard_id(&assign.task_id, assign.shard)?;
         let unstarted = assign.unstarted_task_ids.iter().map(|id| id.parse::<TaskId>());
-        let acknowledged = if assign.stores_acknowledgements {
-            assign
-                .acknowledgements
-                .iter()
-                .filter_map(|json| Acknowledgement::from_json(json))
-                .collect()
-        } else {
-            assign.resumed_over.into_iter().map(Acknowledgement::ErrorText).collect()
-        };
+        let acknowledged = assign
+            .acknowledgements
+            .iter()
+            .filter_map(|json| Acknowledgement::from_json(json))
+            .collect();
 
         Ok(Self::Run(Box::new(ShardAssignment {
             predecessors: generations(&shard, assign.before)?,
@@ -60,10 +56,6 @@ impl ShardCommand {
             backup_at_ms: assign.backup_at_ms,
             unstarted_tasks: unstarted.collect::<Result<_, _>>().map_err(unreadable_assignment)?,
             acknowledged,
-            stores_acknowledgements: assign.stores_acknowledgements,
-            may_read_by_sql: assign.may_read_by_sql,
-            may_publish_generated: assign.may_publish_generated,
-            may_split_positions: assign.may_split_positions,
             needs_own_topics: assign.needs_own_topics,
             paused_topics: assign.paused_topics,
             cut_over_topics: assign.cut_over_topics,

@@ -1,16 +1,14 @@
-//! Finds out which cluster each coordinator endpoint belongs to, for the CLI and the nodes.
+//! Finds out which cluster each coordinator endpoint belongs to, and which version it supports.
 
 use std::collections::BTreeMap;
 
 use tidewire_shared::ClusterId;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Code, Extensions, Request};
+use tonic::{Code, Extensions, Request, Status};
 
-use crate::admin::v1::ClusterStatusRequest;
 use crate::raft::v1::IdentifyRequest;
 use crate::raft::v1::member_service_client::MemberServiceClient;
-use crate::transport::admin_client;
 
 /// Optional request metadata. A coordinator rejects the call if it names a different cluster.
 pub const CLUSTER_METADATA: &str = "tidewire-cluster";
@@ -47,16 +45,21 @@ pub async fn identify(channel: Channel) -> Option<ClusterId> {
 /// Like [`identify`], for a client that authenticates with a token in `metadata`.
 pub async fn identify_with(channel: Channel, metadata: &MetadataMap) -> Option<ClusterId> {
     let request = request_with(metadata, IdentifyRequest {});
-    let id = match MemberServiceClient::new(channel.clone()).identify(request).await {
-        Ok(response) => response.into_inner().cluster_id,
-        // Release 0.1.0 reports its cluster ID only through the leader.
-        Err(status) if status.code() == Code::Unimplemented => {
-            let response = admin_client(channel).cluster_status(ClusterStatusRequest {}).await;
-            response.ok()?.into_inner().cluster_id
-        }
-        Err(_) => return None,
-    };
-    id.parse().ok()
+    let response = MemberServiceClient::new(channel).identify(request).await.ok()?;
+    response.get_ref().cluster_id.parse().ok()
+}
+
+/// Returns the newest cluster version that a coordinator supports, or 0 if it is too old to report
+/// one. The caller sets the timeout.
+///
+/// # Errors
+/// If the coordinator is unreachable, refuses the caller, or has not joined a cluster.
+pub async fn supported_version(channel: Channel) -> Result<u32, Status> {
+    match MemberServiceClient::new(channel).identify(IdentifyRequest {}).await {
+        Ok(response) => Ok(response.get_ref().supported_version),
+        Err(status) if status.code() == Code::Unimplemented => Ok(0),
+        Err(status) => Err(status),
+    }
 }
 
 /// The cluster ID of each endpoint that reported one.

@@ -71,8 +71,7 @@ pub struct Member {
     pub name: String,
     /// The current process ID.
     pub pid: u32,
-    /// Base URL of the metrics and health endpoints. Empty if release 0.1.0 started the cluster.
-    #[serde(default)]
+    /// Base URL of the metrics and health endpoints.
     pub http: String,
 }
 
@@ -116,7 +115,7 @@ pub struct Cluster {
     launches: Vec<Launch>,
     /// The admin API's addresses.
     pub endpoints: Vec<String>,
-    /// The URL of the web console. Empty if release 0.1.0 started the cluster.
+    /// The URL of the web console.
     pub console: String,
     /// The CA certificate with which CLI calls verify a secure cluster.
     pub ca: Option<PathBuf>,
@@ -225,7 +224,6 @@ impl Cluster {
             .args(["--nodes", &options.nodes.to_string()])
             // Use ports that no other process will take while a member restarts.
             .args(["--port", &first_free_port(options.coordinators)?.to_string()])
-            // Release 0.1.0 would reject the flag, but ignores the variable.
             .env("TIDEWIRE_DEV_HTTP_PORT", http_port.to_string())
             .args(options.secure.then_some("--secure"))
             .args(options.node_args.iter().flat_map(|it| ["--node-arg", it]))

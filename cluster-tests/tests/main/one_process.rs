@@ -204,7 +204,9 @@ fn data_directory_of_release_0_4_keeps_its_cluster_and_its_secret() -> Result<()
     machine.write("tasks.yaml", &task.document);
 
     let _run = machine.run("");
-    assert_eq!(machine.query("cluster status")?["clusterId"], "hszj7c");
+    let status = machine.query("cluster status")?;
+    assert_eq!(status["clusterId"], "hszj7c");
+    assert_eq!(status["clusterVersion"], 7, "the version is raised to the oldest supported one");
     machine.catch_up(name);
     task.insert(1..=2);
     machine.catch_up(name);

@@ -1,5 +1,4 @@
-//! Tests the handlers at cluster version 1, and on specs that only earlier releases could have
-//! stored.
+//! Tests the handlers on specs that only earlier releases could have stored.
 
 use std::path::Path;
 use std::time::Duration;
@@ -115,7 +114,7 @@ async fn stored_addresses_without_ports_can_be_applied_again() {
 }
 
 #[tokio::test]
-async fn access_at_cluster_version_1_goes_to_the_log_and_is_not_refused() {
+async fn repeated_access_is_logged_once() {
     let directory = tempfile::tempdir().expect("directory");
     let log = tempfile::NamedTempFile::new().expect("a file");
     let subscriber = tracing_subscriber::fmt().with_ansi(false);
@@ -126,7 +125,6 @@ async fn access_at_cluster_version_1_goes_to_the_log_and_is_not_refused() {
     for _ in 0..3 {
         assert!(matches!(leader.run_precheck(&spec, None).await, Err(WorkError::NoNode)));
     }
-    assert!(leader.handle().state().audit().all(|entry| entry.by.is_empty()));
     let line = r#"by="token:ann" object="task orders" action="precheck: db1:5432, k1:9092""#;
     let logged = std::fs::read_to_string(log.path()).expect("readable");
     assert_eq!(logged.matches(line).count(), 1, "{logged}");

@@ -21,8 +21,8 @@ use tonic::Status;
 use crate::error;
 use crate::leader::{LeaderHandle, SizeError};
 
-/// Maximum encoded size of a spec that is validated: the largest request that release 0.1.0
-/// accepted. A larger spec could never be stored, because `leader::limits` has a lower limit for
+/// Maximum encoded size of a spec that is validated: the largest that any release has
+/// stored. A larger spec could never be stored, because `leader::limits` has a lower limit for
 /// specs that are new or grow.
 const SPEC_BYTES_MAX: ByteSize = ByteSize(4 << 20);
 

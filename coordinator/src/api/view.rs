@@ -14,7 +14,6 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
-use tidewire_shared::version::Feature;
 use tidewire_shared::{
     AlertRule, DriftCause, MonotonicTime, Phase, ShardId, TableReport, TableState, TaskId,
     TopicHold, whole_millis,
@@ -141,7 +140,7 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
         report.caught_up &= !is_held_back && report.snapshot_request >= snapshot_request;
     }
 
-    let error = term.error(state, task, now.monotonic);
+    let error = term.error(task, now.monotonic);
     let phase = phase_of(task, &term.observed);
     let totals = term.activity.task_totals(task.id());
     let delay = term.observed.delay(task, now).filter(|delay| delay.basis != DelayBasis::Unknown);
@@ -194,8 +193,7 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
 }
 
 /// Returns the source offsets that a wait has to reach. A cut-over partition is kept only if a
-/// shard watches it and it has uncopied records. Nodes of release 0.2.0 watch no cut-over
-/// partitions, so a wait for those partitions would never end.
+/// shard reports it and it has uncopied records.
 pub(crate) fn awaited_end(
     state: &ClusterState,
     task: &Task,
@@ -234,7 +232,7 @@ fn actions(state: &ClusterState, task: &Task, term: &LeaderTerm, phase: Phase) -
         ("recover", !is_copy && rewindable::is_possible(task)),
         ("release", task.spec().has_managed_slot() && rewindable::is_possible(task)),
         ("cutover", task.has_run() && task.check_topic_holds().is_ok()),
-        ("rename", state.allows(Feature::RENAME) && settled != Phase::Terminated),
+        ("rename", settled != Phase::Terminated),
     ];
     let others = others.into_iter().filter_map(|(action, allowed)| allowed.then_some(action));
     lifecycle.chain(others).map(str::to_owned).collect()

@@ -84,7 +84,7 @@ fn origin(
     match relayed.map(str::parse::<IpAddr>) {
         Some(Ok(client)) if is_coordinator => format!("@{client}"),
         Some(Ok(client)) if may_be_follower => format!("@{client} via {remote}"),
-        // Followers of release 0.2.0 report no address.
+        // Nothing proves the relayed address.
         Some(_) => format!(" via {remote}"),
         None => format!("@{remote}"),
     }
@@ -102,8 +102,8 @@ pub(crate) struct Bearer {
 impl Bearer {
     /// Looks a token up, whether or not it has expired.
     ///
-    /// The configured admin token works before its import. Otherwise no one could finalize the
-    /// upgrade of a cluster whose version does not allow storing tokens yet.
+    /// The configured admin token works before its import, which waits until this coordinator
+    /// leads.
     pub(super) fn find(
         state: &ClusterState,
         hash: &TokenHash,

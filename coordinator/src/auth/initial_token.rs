@@ -15,8 +15,8 @@ use crate::raft::RaftHandle;
 /// Delay after a failed proposal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Imports `hash` as soon as this coordinator leads a cluster that can store tokens, unless it has
-/// been imported before. Then warns if no one can administer the cluster.
+/// Imports `hash` as soon as this coordinator leads, unless it has been imported before. Then warns
+/// if no one can administer the cluster.
 pub(crate) async fn import_initial_token(raft: RaftHandle, hash: Option<TokenHash>) {
     let mut changes = raft.watch_raft();
     loop {
@@ -45,9 +45,6 @@ async fn try_import(raft: &RaftHandle, hash: Option<&TokenHash>) -> bool {
     let Some(hash) = hash else { return true };
     let Some(token) = state.tokens().pending_import(hash, now) else { return true };
     let kind = CommandKind::Token { command: TokenCommand::Import { hash: hash.clone() } };
-    if state.check_version(&kind).is_err() {
-        return false;
-    }
     if let Err(error) = raft.propose(RaftCommand::internal(now, kind)).await {
         tracing::debug!(%error, "could not import the configured admin token; retrying");
         tokio::time::sleep(RETRY_INTERVAL).await;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tidewire_coordinator_core::state::activity::{ActivityUpdate, LogLine};
 use tidewire_coordinator_core::{CommandKind, RaftCommand, TableSummary, Task};
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{Epoch, NodeName, ShardId};
 
 use super::LeaderHandle;
@@ -77,9 +76,6 @@ impl LeaderHandle {
         let state = self.handle.state();
         let now = clock::monotonic_now();
         let term = self.lock();
-        if state.cluster_version() < Feature::TABLE_SUMMARIES.version {
-            return Vec::new();
-        }
         let Some(term) = term.as_ref() else { return Vec::new() };
         let changed = state.tasks().filter_map(|task| {
             let summary = TableSummary::of(task, term.observed.tables(task, now))?;
@@ -98,9 +94,6 @@ impl LeaderHandle {
         // Read the state under the lock, so that it has every task that a node has reported.
         let state = self.handle.state();
         activity.retain_tasks(|task| state.task(task).is_some());
-        if state.cluster_version() < Feature::ACTIVITY.version {
-            return None;
-        }
         activity.next_update(state.activity(), cursor)
     }
 }

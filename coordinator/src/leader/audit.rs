@@ -217,16 +217,13 @@ impl LeaderHandle {
         let verb = access.verb;
         let entry_key = if VIEWER_VERBS.contains(&verb) { format!("{by}\n{verb}") } else { key };
         if entries.is_due(&entry_key, now) {
-            let is_committed = self.record_action(object, &action).await?;
-            if is_committed {
-                entries.record(&entry_key, now);
-            }
+            self.record_action(object, &action).await?;
+            entries.record(&entry_key, now);
         }
         Ok(())
     }
 
-    /// Commits an audit entry for the caller. Returns `false` if the cluster version has no such
-    /// entries, so that the action stays possible before an upgrade is finalized.
+    /// Commits an audit entry for the caller.
     ///
     /// # Errors
     /// Fails if the entry is not known to be committed.
@@ -234,7 +231,7 @@ impl LeaderHandle {
         &self,
         object: &str,
         action: &str,
-    ) -> Result<bool, ProposeError> {
+    ) -> Result<(), ProposeError> {
         let action = match action.char_indices().nth(ACTION_CHARS_MAX) {
             Some((end, _)) => {
                 format!("{}… (the rest is in the leader's log)", action.split_at(end).0)
@@ -242,11 +239,8 @@ impl LeaderHandle {
             None => action.to_owned(),
         };
         let kind = CommandKind::RecordAction { object: object.to_owned(), action, refused: None };
-        if self.handle.state().check_version(&kind).is_err() {
-            return Ok(false);
-        }
         let command = RaftCommand::internal(clock::wall_now(), kind).requested_by(self.caller());
-        self.handle.propose(command).await.map(|_| true)
+        self.handle.propose(command).await.map(drop)
     }
 
     /// Copies every new audit entry to this coordinator's log, where it outlives the audit log's

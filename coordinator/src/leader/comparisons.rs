@@ -12,7 +12,6 @@ use tidewire_coordinator_core::{
 };
 use tidewire_proto::verify::v1::{ComparedTopic, VerifyTaskRequest};
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{Epoch, Remedy, TaskId, TopicHold, TopicVerdict, VerdictKind, WallTime};
 use tidewire_supervisor::fault_point;
 use tokio::time::{Instant, sleep};
@@ -39,7 +38,7 @@ impl LeaderHandle {
         loop {
             sleep(ROUND_INTERVAL).await;
             let state = self.handle.state();
-            if !self.is_leader() || !state.allows(Feature::COPY_VERDICTS) {
+            if !self.is_leader() {
                 schedules.clear();
                 continue;
             }
@@ -295,13 +294,11 @@ impl LeaderHandle {
         }
     }
 
-    /// Proposes a command, if the cluster version allows it. A proposal fails only if leadership is
-    /// lost, and the next leader then finds the topics that are still due or suspected.
+    /// Proposes a command. A proposal fails only if leadership is lost, and the next leader then
+    /// finds the topics that are still due or suspected.
     async fn edit_verdicts(&self, kind: CommandKind) {
-        if self.handle.state().allows(Feature::COPY_VERDICTS)
-            && let Err(error) =
-                self.handle.propose(RaftCommand::internal(clock::wall_now(), kind)).await
-        {
+        let command = RaftCommand::internal(clock::wall_now(), kind);
+        if let Err(error) = self.handle.propose(command).await {
             tracing::warn!(%error, "could not store the verdicts of a copy");
         }
     }

@@ -11,7 +11,6 @@ use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, ProbeRoute, Revoke, ToNode};
 use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::status::precheck::CheckItem;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{
     Acknowledgement, Fault, FaultKind, MonotonicTime, NodeName, SnapshotRequest, TaskId,
 };
@@ -133,12 +132,13 @@ fn build_message(
                 first_shard: *first,
                 shard_count: *count,
                 before: before.iter().map(wire_generation).collect(),
-                resumed_over: acknowledgements.iter().map(Acknowledgement::legacy_text).collect(),
+                resumed_over: Vec::new(),
                 acknowledgements: acknowledgements.iter().map(Acknowledgement::to_json).collect(),
-                stores_acknowledgements: state.allows(Feature::ACKNOWLEDGEMENTS),
-                may_read_by_sql: state.allows(Feature::CATCH_UP),
-                may_publish_generated: state.allows(Feature::GENERATED_COLUMNS),
-                may_split_positions: state.allows(Feature::SPLIT_POSITIONS),
+                // Nodes of release 0.7.0 read these four flags.
+                stores_acknowledgements: true,
+                may_read_by_sql: true,
+                may_publish_generated: true,
+                may_split_positions: true,
                 needs_own_topics: state
                     .task(&shard.task)
                     .is_some_and(|task| !task.waivers().overrides(CheckItem::TOPIC_COLLISION)),

@@ -63,9 +63,6 @@ impl From<WorkError> for DrillError {
         match error {
             WorkError::NotLeader => Self::NotLeader,
             WorkError::Failed(fault) => refused(&fault.object, &fault.message, &fault.remedy),
-            WorkError::Unsupported(feature) => {
-                refused("the victim", &format!("does not support {feature}"), "upgrade all nodes")
-            }
             error => Self::Failed(error.to_string()),
         }
     }

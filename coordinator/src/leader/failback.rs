@@ -10,7 +10,6 @@ use futures::future::join_all;
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::Failback;
 use tidewire_shared::status::precheck::ClusterIds;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{Desired, TaskId};
 use tokio::time::timeout;
 
@@ -37,7 +36,7 @@ impl LeaderHandle {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let state = self.handle.state();
-            if !self.is_leader() || state.cluster_version() < Feature::CUTOVER.version {
+            if !self.is_leader() {
                 continue;
             }
             let orders = opposite_tasks(&state).into_iter().map(async |(forward, reverse)| {

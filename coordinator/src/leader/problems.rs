@@ -9,14 +9,9 @@ use super::LeaderTerm;
 
 impl LeaderTerm {
     /// Returns why a task has failed, or what keeps one of its shards from delivering.
-    pub(crate) fn error(
-        &self,
-        state: &ClusterState,
-        task: &Task,
-        now: MonotonicTime,
-    ) -> Option<Fault> {
+    pub(crate) fn error(&self, task: &Task, now: MonotonicTime) -> Option<Fault> {
         task.explained_fault()
-            .or_else(|| self.observed.awaited_upgrade(state, task, now))
+            .or_else(|| self.observed.awaited_upgrade(task, now))
             .or_else(|| self.withheld_spec_fault(task))
             .or_else(|| self.observed.shard_fault(task, now))
             .or_else(|| self.lost_slot_fault(task))
@@ -50,7 +45,7 @@ impl LeaderTerm {
             state,
             task,
             observed: &self.observed,
-            error: self.error(state, task, now),
+            error: self.error(task, now),
             wal_bytes: wal_bytes(task, &self.observed, &self.idle_wal),
             wal_error: if self.wal_is_stale(state, task, now) { wal_error } else { None },
             now,

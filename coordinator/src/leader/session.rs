@@ -89,6 +89,7 @@ impl LeaderHandle {
             cluster_id: cluster,
             heartbeat_interval_ms: whole_millis(self.timing.heartbeat),
             lease_ms: whole_millis(self.timing.lease),
+            // Nodes of release 0.7.0 read this flag.
             accepts_table_changes: true,
         };
         let (sender, inbox) = mpsc::channel(OUTBOX_MAX);

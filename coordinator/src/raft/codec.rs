@@ -6,8 +6,9 @@
 //!
 //! Each cluster version has one format version, and a release rejects formats that it does not
 //! know. Two things are written in the format of a cluster version: its snapshots, and the log
-//! entry that raises the cluster to it. An older coordinator can therefore neither receive that
-//! entry nor start from a directory that holds either. Everything else is in [`OLDEST_FORMAT`].
+//! entry that raises the cluster to it. A coordinator of the previous release can therefore neither
+//! receive that entry nor start from a directory that holds either. Everything else is in
+//! [`OLDEST_FORMAT`].
 
 use openraft::EntryPayload;
 use serde::Serialize;
@@ -48,7 +49,8 @@ pub(crate) enum CodecError {
     Decode(#[from] bincode::error::DecodeError),
 }
 
-/// Returns the format of a cluster version: 7 for version 1, and one more for each later version.
+/// Returns the format that is written for a cluster version, which is 6 more than that version.
+/// Versions below [`version::OLDEST`] share its format, which holds all their data.
 fn format_of(cluster_version: u32) -> u16 {
     u16::try_from(cluster_version.max(version::OLDEST)).unwrap_or(u16::MAX).saturating_add(6)
 }
@@ -77,11 +79,6 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
 /// Same as [`encode`].
 pub(crate) fn encode_state(state: &ClusterState) -> Result<Vec<u8>, CodecError> {
     match format_of(state.cluster_version()) {
-        7 => encode_as(7, &StateV7::from(state.clone())),
-        8 => encode_as(8, &StateV8::from(state.clone())),
-        9 => encode_as(9, state),
-        format @ (10 | 11) => encode_as(format, &StateV10::from(state.clone())),
-        12 => encode_as(12, &StateV12::from(state.clone())),
         13 => encode_as(13, &StateV13::from(state.clone())),
         format => encode_as(format, &StateV14::from(state.clone())),
     }
@@ -194,12 +191,8 @@ mod tests {
     fn state_format_follows_the_cluster_version() {
         let mut state = ClusterState::default();
         for (kind, format) in [
-            (CommandKind::Bootstrap { cluster: "c1".parse().expect("a cluster ID") }, 7),
-            (CommandKind::RaiseClusterVersion { version: 2 }, 8),
-            (CommandKind::RaiseClusterVersion { version: 3 }, 9),
-            (CommandKind::RaiseClusterVersion { version: 4 }, 10),
-            (CommandKind::RaiseClusterVersion { version: 5 }, 11),
-            (CommandKind::RaiseClusterVersion { version: 6 }, 12),
+            (CommandKind::Bootstrap { cluster: "c1".parse().expect("a cluster ID") }, 13),
+            (CommandKind::RaiseClusterVersion { version: 6 }, 13),
             (CommandKind::RaiseClusterVersion { version: 7 }, 13),
             (CommandKind::RaiseClusterVersion { version: 8 }, 14),
         ] {

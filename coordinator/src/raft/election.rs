@@ -13,7 +13,7 @@ use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::peer::v1::PreVoteRequest;
 use tidewire_proto::peer::v1::peer_service_client::PeerServiceClient;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::handle::{RaftHandle, is_leader};
 use super::types::{MemberId, RaftMember};
@@ -141,9 +141,6 @@ impl RaftHandle {
                 self.contacts.record_response(member_id, voter);
                 response.get_ref().granted
             }
-            // Count a release before 0.3.0 as agreeing: it cannot answer, and its vote may be
-            // needed.
-            Err(status) if status.code() == Code::Unimplemented => true,
             Err(status) => {
                 self.contacts.record_failure(member_id, voter, status.message());
                 false

@@ -13,7 +13,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest, VoteResponse,
 };
 use tidewire_coordinator_core::{ClusterState, CommandOutcome, CommandRejection, RaftCommand};
-use tidewire_shared::{Fault, FaultKind, MonotonicTime};
+use tidewire_shared::{Fault, FaultKind, MonotonicTime, version};
 use tidewire_tls::Dialer;
 use tokio::sync::{Mutex, RwLock, watch};
 
@@ -227,9 +227,9 @@ impl RaftHandle {
 
     /// Returns the current term if this coordinator considers itself the leader and is ready.
     ///
-    /// A leader is ready once the cluster has an ID and it has applied an entry of its own term,
-    /// and therefore all earlier committed entries. Before that, its state may be older than what
-    /// nodes have already received.
+    /// A leader is ready once the cluster has an ID and a supported version, and it has applied an
+    /// entry of its own term, and therefore all earlier committed entries. Before that, its state
+    /// may be older than what nodes have already received.
     pub(crate) fn leader_term(&self) -> Option<u64> {
         // A leader whose log write has stalled is not ready: while openraft waits for the log, it
         // neither sends heartbeats nor notices a new leader.
@@ -239,7 +239,10 @@ impl RaftHandle {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let applied = metrics.last_applied.map(|log_id| log_id.leader_id.term);
-        let ready = applied == Some(metrics.current_term) && self.state().cluster_id().is_some();
+        let state = self.state();
+        let ready = applied == Some(metrics.current_term)
+            && state.cluster_id().is_some()
+            && state.cluster_version() >= version::OLDEST;
         (is_leader(&metrics) && ready).then_some(metrics.current_term)
     }
 

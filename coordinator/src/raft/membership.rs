@@ -19,7 +19,7 @@ use openraft::ChangeMembers;
 use tidewire_coordinator_core::{
     CommandKind, CommandRejection, RaftCommand, RejectionCode, RequestId,
 };
-use tidewire_shared::Remedy;
+use tidewire_shared::{Remedy, version};
 use tokio::sync::MutexGuard;
 
 pub(super) use registration::check_not_running;
@@ -59,8 +59,7 @@ fn refused(name: &str, message: &str, remedy: impl Into<Remedy>) -> ChangeError 
     rejected(RejectionCode::Refused, name, message, remedy)
 }
 
-/// Builds a refusal with the code `AlreadyExists`, on which a starting coordinator exits. Release
-/// 0.1.0 retries after any other code.
+/// Builds a refusal with the code `AlreadyExists`, on which a starting coordinator exits.
 fn conflict(name: &str, message: &str, remedy: impl Into<Remedy>) -> ChangeError {
     rejected(RejectionCode::AlreadyExists, name, message, remedy)
 }
@@ -104,6 +103,8 @@ impl RaftHandle {
             return Err(ChangeError::NotLeader(None));
         }
         let name = &member.name;
+        version::check_member(name, supported_version)
+            .map_err(|fault| conflict(name, &fault.message, fault.remedy))?;
         let version = self.state().cluster_version();
         if supported_version < version {
             let message = format!(
@@ -218,9 +219,7 @@ impl MembershipPermit<'_> {
         let kind = CommandKind::RecordAction { object, action: action.to_owned(), refused };
         let command = RaftCommand { request_id, ..RaftCommand::internal(clock::wall_now(), kind) };
         match self.handle.propose(command.requested_by(self.by)).await {
-            // Cluster version 1 rejects the entry. The change must still be possible, because a
-            // dead member prevents finalizing the upgrade.
-            Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
+            Ok(_) => Ok(()),
             Err(ProposeError::NotLeader(leader)) => Err(ChangeError::NotLeader(leader)),
             Err(error) => Err(ChangeError::NotCommitted(error.to_string())),
         }

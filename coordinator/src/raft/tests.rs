@@ -67,11 +67,18 @@ async fn start(directory: &Path, id: u64) -> Result<RaftHandle, tidewire_shared:
 }
 
 /// Starts the only member of a cluster at version 1.
-async fn start_leader(directory: &Path) -> RaftHandle {
+async fn start_first_version(directory: &Path) -> RaftHandle {
     let leader = start(directory, 1).await.expect("start");
     leader.raft.wait(None).current_leader(1, "election").await.expect("election");
     let bootstrap = CommandKind::Bootstrap { cluster: leader.identity().cluster.clone() };
     leader.propose(RaftCommand::internal(WallTime::default(), bootstrap)).await.expect("bootstrap");
+    leader
+}
+
+/// Starts the only member of a cluster at the oldest supported version.
+async fn start_leader(directory: &Path) -> RaftHandle {
+    let leader = start_first_version(directory).await;
+    leader.reach_supported_version().await.expect("raised");
     leader
 }
 

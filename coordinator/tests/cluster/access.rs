@@ -17,7 +17,7 @@ use tidewire_proto::membership::v1::membership_service_client::MembershipService
 use tidewire_proto::node::v1::{ConfirmOwnershipRequest, FromNode, Register, WorkDone, from_node};
 use tidewire_proto::raft::v1::{Envelope, JoinRequest};
 use tidewire_proto::transport::{node_client, raft_client, revocation_fault};
-use tidewire_shared::whole_millis;
+use tidewire_shared::{version, whole_millis};
 use tidewire_tls::{CertificateRole, ClusterTlsMode};
 use tonic::body::Body;
 use tonic::transport::Channel;
@@ -245,7 +245,9 @@ async fn revocation_ends_an_open_session_and_prevents_renewal() {
     let register = Register { name: "n1".into(), capacity: 1, ..Register::default() };
     let register = FromNode { message: Some(from_node::Message::Register(register)) };
     let mut client = node_client(channel());
-    let session = client.session(stream::iter([register]).chain(stream::pending())).await;
+    let mut request = tonic::Request::new(stream::iter([register]).chain(stream::pending()));
+    request.metadata_mut().insert(version::METADATA_KEY, version::NEWEST.into());
+    let session = client.session(request).await;
     let mut session = session.expect("a session").into_inner();
     session.message().await.expect("registered");
     assert_eq!(renew("n1").await.expect("not due").into_inner().certificate, None);

@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 use tidewire_coordinator::CoordinatorConfig;
 use tidewire_proto::admin::v1::ListTasksRequest;
 use tidewire_proto::cluster_id::request_for;
+use tidewire_proto::convert::detail_of;
 use tidewire_proto::raft::v1::JoinRequest;
 use tidewire_proto::raft::v1::raft_service_client::RaftServiceClient;
 use tidewire_shared::version;
+use tonic::{Code, Request};
 
 use crate::group::{Group, electing, eventually, free_address};
+use crate::node_client::open_as;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_peers_form_one_cluster() {
@@ -63,14 +66,32 @@ async fn duplicate_coordinator_name_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn coordinator_that_reports_no_version_cannot_join_a_new_cluster() {
+async fn members_of_release_0_6_0_are_refused_with_a_remedy_and_change_nothing() {
     let group = Group::ready(1).await;
     let url = format!("http://{}", group.address("c1"));
     let mut client = RaftServiceClient::connect(url).await.expect("connect");
-    let join = JoinRequest { name: "c2".to_owned(), address: free_address() };
-    let refused = client.join(join).await.expect_err("too old");
+    let mut join = async |supported: u32| {
+        let mut join = Request::new(JoinRequest { name: "c2".to_owned(), address: free_address() });
+        join.metadata_mut().insert(version::METADATA_KEY, supported.into());
+        client.join(join).await.expect_err("too old")
+    };
+
+    // A coordinator exits on this code, and prints the remedy.
+    let refused = join(6).await;
+    assert_eq!(refused.code(), Code::AlreadyExists);
+    assert!(refused.message().contains("runs a release before 0.7.0"), "{refused}");
+    assert!(detail_of(&refused).expect("a detail").remedy.contains("CHANGELOG.md"));
+    let refused = join(version::OLDEST).await;
     assert!(refused.message().contains("too old for cluster version"), "{refused}");
-    assert_eq!(group.status("c1").await.expect("status").members.len(), 1);
+
+    // A node logs only the message.
+    let refused = open_as(&group.address("c1"), "node-1", 1, 6).await.expect_err("too old");
+    let message = refused.message();
+    assert!(message.starts_with("node node-1: runs a release before 0.7.0"), "{message}");
+    assert!(message.contains("CHANGELOG.md"), "{message}");
+
+    let status = group.status("c1").await.expect("status");
+    assert_eq!((status.members.len(), status.nodes.len()), (1, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

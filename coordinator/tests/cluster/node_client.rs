@@ -72,12 +72,12 @@ pub(crate) fn node_service(address: &str) -> NodeServiceClient<Channel> {
     NodeServiceClient::new(endpoint.connect_lazy())
 }
 
-/// Opens a session at one coordinator, as a node of release 0.1.0.
+/// Opens a session at one coordinator, as a node of the previous release.
 pub(crate) async fn open(address: &str, name: &str, instance: u64) -> Result<Session, Status> {
     open_as(address, name, instance, version::OLDEST).await
 }
 
-async fn open_as(
+pub(crate) async fn open_as(
     address: &str,
     name: &str,
     instance: u64,
@@ -96,15 +96,13 @@ async fn open_as(
     let first = FromNode { message: Some(Message::Register(register)) };
     to_leader.send(first).await.expect("channel is open");
     let mut request = Request::new(ReceiverStream::new(messages));
-    if supported > version::OLDEST {
-        request.metadata_mut().insert(version::METADATA_KEY, supported.into());
-    }
+    request.metadata_mut().insert(version::METADATA_KEY, supported.into());
     let response = node_service(address).session(request).await?;
     Ok((to_leader, response.into_inner()))
 }
 
 impl Group {
-    /// Connects a node of release 0.1.0.
+    /// Connects a node of the previous release.
     pub(crate) async fn connect_node(&self, name: &str, instance: u64) -> NodeClient {
         NodeClient::connect_as(&self.endpoints(), name, instance, version::OLDEST).await
     }

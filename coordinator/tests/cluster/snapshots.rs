@@ -2,7 +2,7 @@
 
 use tidewire_proto::admin::v1::{AuditLogRequest, ListTasksRequest, SnapshotTaskRequest, Task};
 use tidewire_proto::convert::detail_of;
-use tidewire_shared::{Fault, FaultKind, SnapshotProgress, TableReport, TableState, version};
+use tidewire_shared::{Fault, FaultKind, SnapshotProgress, TableReport, TableState};
 use tonic::{Code, Status};
 
 use crate::group::{Group, free_address};
@@ -12,9 +12,9 @@ fn table(oid: u32, name: &str) -> TableReport {
     TableReport::streaming(oid, name.to_owned())
 }
 
-/// Starts the task `orders` on a node that supports the given version and reports `tables`.
-async fn start(group: &Group, supported: u32, tables: Vec<TableReport>) -> NodeClient {
-    let node = NodeClient::connect_as(&group.endpoints(), "node-1", 1, supported).await;
+/// Starts the task `orders` on a node that reports `tables`.
+async fn start(group: &Group, tables: Vec<TableReport>) -> NodeClient {
+    let node = group.connect_node("node-1", 1).await;
     node.tables.lock().expect("lock").reports = tables.into_iter().map(Into::into).collect();
     group.run_orders().await;
     node
@@ -34,7 +34,7 @@ async fn snapshot(group: &Group, id: &str, tables: &[&str], cancel: bool) -> Res
 async fn snapshot_request_reaches_the_owner_once_and_is_audited() {
     let group = Group::ready(1).await;
     let tables = vec![table(11, "public.orders"), table(12, "sales.Items")];
-    let node = start(&group, version::NEWEST, tables).await;
+    let node = start(&group, tables).await;
     let missing = snapshot(&group, "s0", &["ordres"], false).await.expect_err("no such table");
     assert_eq!(missing.code(), Code::NotFound);
 
@@ -62,7 +62,7 @@ async fn snapshot_request_reaches_the_owner_once_and_is_audited() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshot_is_refused_for_a_stopped_task_or_an_old_owner() {
+async fn snapshot_is_refused_for_a_stopped_task() {
     let group = Group::ready(1).await;
     let remedy = |status: Status| {
         assert_eq!(status.code(), Code::FailedPrecondition);
@@ -73,10 +73,6 @@ async fn snapshot_is_refused_for_a_stopped_task_or_an_old_owner() {
         let refused = snapshot(&group, id, tables, false).await.expect_err("not started");
         assert_eq!(remedy(refused), "run `tidewire task start orders` first");
     }
-    let _node = start(&group, version::OLDEST, Vec::new()).await;
-    let refused = snapshot(&group, "s3", &[], false).await.expect_err("an old node");
-    assert!(remedy(refused).starts_with("upgrade the node"));
-    assert_eq!(group.running(1).await.snapshot_request, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,7 +92,7 @@ async fn tables_appear_in_get_and_metrics_but_not_in_lists() {
         },
         TableReport { state: TableState::Waiting, fault: Some(fault), ..table(2, "public.b") },
     ];
-    let _node = start(&group, version::NEWEST, tables).await;
+    let _node = start(&group, tables).await;
     let table_count = |task: &Task| task.shards[0].report.as_ref().expect("a report").tables.len();
     let task = group.running(1).await;
     assert_eq!((task.health.as_str(), table_count(&task)), ("degraded", 2));

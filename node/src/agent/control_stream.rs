@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidewire_proto::cluster_id::request_for;
+use tidewire_proto::cluster_id::{request_for, supported_version};
 use tidewire_proto::convert::LEADER_METADATA;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::transport::{node_client, revocation_fault};
-use tidewire_shared::{ClusterId, Fault, MonotonicTime, WallTime, version};
+use tidewire_shared::{Fault, MonotonicTime, WallTime, version};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_stream::wrappers::ReceiverStream;
@@ -44,7 +44,14 @@ pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<Session
     let known = agent.cluster.borrow().clone();
     let expected_cluster = match known {
         Some(cluster) => Some(cluster),
-        None => cluster_id::choose(&agent.leader, &agent.config.coordinators).await?,
+        None => {
+            match supported_version(channel.clone()).await {
+                Ok(supported) => version::check_member("the coordinator", supported)
+                    .map_err(|fault| format!("{fault}; fix: {}", fault.remedy))?,
+                Err(status) => return redirect_or_error(&status),
+            }
+            cluster_id::choose(&agent.leader, &agent.config.coordinators).await?
+        }
     };
 
     let (out, outgoing) = mpsc::channel(OUTGOING_CAPACITY);
@@ -60,7 +67,6 @@ pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<Session
 
     let session = Session {
         agent,
-        expected_cluster,
         out,
         heartbeats: 0,
         builder: HeartbeatBuilder::default(),
@@ -113,7 +119,6 @@ async fn send(
 
 struct Session<'a> {
     agent: &'a mut Agent,
-    expected_cluster: Option<ClusterId>,
     out: mpsc::Sender<pb::FromNode>,
     heartbeats: u64,
     builder: HeartbeatBuilder,
@@ -168,15 +173,9 @@ impl Session<'_> {
         channel: tonic::transport::Channel,
     ) -> Result<(), String> {
         let cluster = registered.cluster_id.parse().map_err(|error| format!("{error}"))?;
-        // Check the cluster ID here too, because coordinators of release 0.1.0 ignore the ID in the
-        // request.
-        if self.expected_cluster.as_ref().is_some_and(|known| *known != cluster) {
-            return Err(format!("the coordinator belongs to another cluster, {cluster}"));
-        }
         self.agent.cluster.send_replace(Some(cluster));
         self.agent.leader.set_connected(endpoint, channel);
         self.lease_duration = Duration::from_millis(registered.lease_ms);
-        self.builder.accepts_table_changes = registered.accepts_table_changes;
         self.on_ack(0);
         if registered.heartbeat_interval_ms > 0 {
             self.period = Duration::from_millis(registered.heartbeat_interval_ms);

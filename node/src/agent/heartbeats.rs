@@ -12,8 +12,6 @@ use crate::shard::ReportBoard;
 /// Remembers which table reports the leader has got in this session.
 #[derive(Debug, Default)]
 pub(super) struct HeartbeatBuilder {
-    /// Whether the leader can complete a report from the previous heartbeat.
-    pub(super) accepts_table_changes: bool,
     sent: BTreeMap<(ShardId, Epoch), ReportVersion>,
 }
 
@@ -32,9 +30,7 @@ impl HeartbeatBuilder {
             if let Some(indexes) = tables.indexes {
                 heartbeat.table_changes.insert(index, pb::TableChanges { indexes });
             }
-            if self.accepts_table_changes {
-                self.sent.insert(owner, tables.version);
-            }
+            self.sent.insert(owner, tables.version);
             heartbeat.shards.push(ShardReport { tables: tables.reports, ..report }.into());
         }
         heartbeat

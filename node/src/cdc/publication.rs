@@ -98,7 +98,6 @@ impl SourceObjects {
         let mut objects = Self::new(spec, &assignment.shard);
         objects.table_state = Some(Arc::default());
         objects.publications.acknowledged.clone_from(&assignment.acknowledged);
-        objects.publications.may_publish_generated = assignment.may_publish_generated;
         objects
     }
 
@@ -369,8 +368,7 @@ impl SourceObjects {
             }
 
             if let Some(alignment) = &mut change.alignment {
-                alignment.generated_columns = self.publications.may_publish_generated
-                    && publishes_generated(sql.version_num())
+                alignment.generated_columns = publishes_generated(sql.version_num())
                     && observed.as_ref().is_some_and(|observed| !observed.generated_columns);
             }
             if !change.alignment.as_ref().is_some_and(PublicationDiff::is_empty) {

@@ -29,14 +29,14 @@ use crate::runtime::earlier_position::{PositionSearch, TaskOrigin};
 use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
 use crate::task_log::TaskLog;
 
-/// Returns the topics from which the task has already copied, unless the leader sends no shards.
+/// Returns the topics from which the task has already copied. A task that has never started has no
+/// `shards`, and the result `None`.
 pub(crate) async fn previous_targets(
     cluster: &ClusterId,
     task: &KafkaTask,
     first: &ShardId,
     shards: Vec<pb::ShardAtRest>,
 ) -> Result<Option<PreviousTargets>, Fault> {
-    // Leaders of earlier releases do not send the shards.
     if shards.is_empty() {
         return Ok(None);
     }
@@ -143,7 +143,6 @@ pub(crate) async fn rewind(
     let shards = order.shards.into_iter().zip(0..).map(|(shard, number)| {
         Ok(ShardAssignment {
             rank: ShardRank { number, count },
-            may_split_positions: order.may_split_positions,
             ..stopped_assignment(&spec, &first, shard)?
         })
     });

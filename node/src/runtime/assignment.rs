@@ -25,16 +25,6 @@ pub(crate) struct ShardAssignment {
     pub(crate) predecessors: Vec<Vec<RetiredShard>>,
     /// What the user has accepted by resuming the task.
     pub(crate) acknowledged: Vec<Acknowledgement>,
-    /// Whether the coordinators store a structured acknowledgement of an error. If not, they store
-    /// only the error's text.
-    pub(crate) stores_acknowledgements: bool,
-    /// Whether the cluster version allows reading a backlog by SQL.
-    pub(crate) may_read_by_sql: bool,
-    /// Whether the cluster version allows existing managed publications to publish generated
-    /// columns.
-    pub(crate) may_publish_generated: bool,
-    /// Whether the cluster version allows storing a position in parts.
-    pub(crate) may_split_positions: bool,
     /// Whether a new table waits if a task of another cluster writes to its topic.
     pub(crate) needs_own_topics: bool,
     /// Requests to start or cancel snapshots, oldest first.

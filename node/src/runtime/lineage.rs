@@ -48,7 +48,6 @@ impl LineageChecker {
         cluster: &ClusterId,
         target: &TargetSide,
     ) -> Result<(), Fault> {
-        // Coordinators of release 0.1.0 send no lineage, and were never restored.
         let lineage = from_wire(assignment.lineage);
         let positions = target.positions.as_ref().ok_or_else(step_out_of_order)?;
         let shard = &assignment.shard;

@@ -76,7 +76,6 @@ pub(crate) struct TargetSide {
     pub(crate) positions: Option<PositionsTopic>,
     read: Option<PositionRead>,
     details: DetailLog,
-    may_split_positions: bool,
     pub(crate) progress: StartupProgress,
     /// The known end offsets of the target partitions. Absent for a copy, which checks its offset
     /// maps instead.
@@ -118,7 +117,6 @@ impl TargetSide {
             positions: None,
             read: None,
             details: DetailLog::default(),
-            may_split_positions: assignment.may_split_positions,
             progress: StartupProgress::default(),
             log_ends: None,
             provenance: WriterProvenance::default(),
@@ -380,7 +378,6 @@ impl TargetSide {
             // A rewind keeps the lineage, so that the next start still checks it.
             lineage: self.lineage.or_else(|| self.latest_record()?.lineage),
             details: self.details.clone(),
-            may_split: self.may_split_positions,
             splitter: Default::default(),
             provenance: self.provenance.clone(),
             log_ends: self.log_ends.clone(),

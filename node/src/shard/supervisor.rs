@@ -176,10 +176,7 @@ impl ShardSupervisor {
     ) -> bool {
         let shard = &self.assignment.shard;
         let task = self.assignment.spec.name();
-        let mut fault = self.explain(fault);
-        if !self.assignment.stores_acknowledgements {
-            fault = fault.in_legacy_wording();
-        }
+        let fault = self.explain(fault);
 
         let now = monotonic_now();
         let Some((wait, window)) = backoff.next_delay(&fault, now) else {

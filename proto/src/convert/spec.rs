@@ -438,7 +438,7 @@ map_value!(BadCopyRecord => Option<pb::BadRecordPolicy>,
     })
 );
 map_message!(SyncConfigs => pb::SyncConfigs { enabled, exclude });
-// Release 0.1.0 rejects this message without groups, so it is left out when synchronization is off.
+// This message must select groups, so it is left out when synchronization is off.
 map_value!(SyncGroups => Option<pb::SyncGroups>,
     |sync| (!sync.is_off()).then(|| {
         pb::SyncGroups { groups: sync.groups.encode(), exclude: sync.exclude.encode() }

@@ -1,7 +1,7 @@
 //! Sizes and durations with unit suffixes, such as `64KiB` and `720m`.
 //!
 //! Parsing is lenient. Formatting is exact and uses one unit, because stored specs contain the
-//! result and release 0.1.0 reads no other form.
+//! result.
 
 use std::fmt;
 use std::str::FromStr;

@@ -4,8 +4,6 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::version::Feature;
-
 /// The exit status of a server that a drill killed. Its supervisor should restart it.
 pub const KILLED_EXIT_STATUS: i32 = 86;
 
@@ -32,12 +30,6 @@ impl DrillFault {
     /// Every fault.
     pub const ALL: [Self; 5] =
         [Self::KillNode, Self::FreezeNode, Self::IsolateNode, Self::DrainNode, Self::KillLeader];
-
-    /// Returns the feature that a cluster needs to run a drill with this fault.
-    #[must_use]
-    pub fn feature(self) -> Feature {
-        if self == Self::IsolateNode { Feature::ISOLATE_DRILL } else { Feature::DRILLS }
-    }
 
     /// Returns the name used in the CLI and the API.
     #[must_use]

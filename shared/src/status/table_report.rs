@@ -59,7 +59,7 @@ pub struct TableReport {
     pub repair_activity: String,
     /// The target topic, with `{route}` for an outbox table. Empty until the table is published.
     pub topic: String,
-    /// The counts of the table's delivered changes. `None` if the node runs a release before 0.3.0.
+    /// The counts of the table's delivered changes. `None` until the shard adds them.
     pub activity: Option<TableActivity>,
     /// Whether its records are not a valid changelog, even if that warning was dismissed.
     pub has_broken_changelog: bool,
@@ -67,8 +67,7 @@ pub struct TableReport {
     pub will_be_repaired: bool,
     /// The results of the table's scheduled comparisons. `None` if the task has no such schedule.
     pub comparison: Option<ComparisonStatus>,
-    /// Whether the topic is known to be right. `None` if the table is not published, or the node
-    /// runs a release before 0.7.0.
+    /// Whether the topic is known to be right. `None` if the table is not published.
     pub verdict: Option<TopicVerdict>,
 }
 

@@ -26,7 +26,6 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     browser.click("Resume")?;
     task.wait_for(|status| status["heldTopics"] == json!({}));
 
-    // The address of earlier releases still works.
     open("partitions?search=orders")?;
     browser.wait_for("#partitions", "orders")?;
     let full_lag = "return document.querySelector('progress.lag').max";

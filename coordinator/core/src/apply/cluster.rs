@@ -1,9 +1,12 @@
 //! Applies commands that set the cluster ID and version.
 
-use tidewire_shared::{ClusterId, version};
+use tidewire_shared::ClusterId;
 
 use crate::state::cluster::ClusterState;
 use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
+
+/// The version of a cluster whose log does not raise it.
+const FIRST_VERSION: u32 = 1;
 
 pub(super) fn bootstrap(state: &mut ClusterState, cluster: &ClusterId) -> ApplyResult {
     match &state.cluster_id {
@@ -15,7 +18,7 @@ pub(super) fn bootstrap(state: &mut ClusterState, cluster: &ClusterId) -> ApplyR
         )),
         None => {
             state.cluster_id = Some(cluster.clone());
-            state.cluster_version = state.cluster_version.max(version::OLDEST);
+            state.cluster_version = state.cluster_version.max(FIRST_VERSION);
             Ok(CommandOutcome::Done)
         }
     }

@@ -45,7 +45,7 @@ impl ClusterState {
         let at_ms = now.as_millis().max(backup_at_ms.saturating_add(1));
         let restored = Restored { at_ms, backup_at_ms };
         self.restored = Some(restored);
-        self.cluster_version = self.cluster_version.max(version::Feature::RESTORE.version);
+        self.cluster_version = self.cluster_version.max(version::OLDEST);
         if !options.keep_tokens {
             self.tokens.revoke_all();
         }

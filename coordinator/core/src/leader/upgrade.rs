@@ -7,7 +7,6 @@ use tidewire_shared::{Fault, FaultKind, MonotonicTime, NodeName};
 use super::liveness::NodeLiveness;
 use super::observed::ObservedCluster;
 use super::reconcile::due_work;
-use crate::state::cluster::ClusterState;
 use crate::state::outcome::{CommandRejection, RejectionCode};
 use crate::state::task::Task;
 
@@ -16,13 +15,8 @@ impl ObservedCluster {
     ///
     /// # Errors
     /// `Refused` if the node has reported a version that is too old for the task.
-    pub fn check_support(
-        &self,
-        state: &ClusterState,
-        task: &Task,
-        node: &NodeName,
-    ) -> Result<(), CommandRejection> {
-        match state.newest_feature(task.spec()) {
+    pub fn check_support(&self, task: &Task, node: &NodeName) -> Result<(), CommandRejection> {
+        match task.spec().newest_feature() {
             Some(feature)
                 if self.session(node).is_some() && !self.supports(node, Some(feature)) =>
             {
@@ -38,14 +32,9 @@ impl ObservedCluster {
     /// Explains why a task waits, if nodes are connected but all are too old to run it or its next
     /// work order.
     #[must_use]
-    pub fn awaited_upgrade(
-        &self,
-        state: &ClusterState,
-        task: &Task,
-        now: MonotonicTime,
-    ) -> Option<Fault> {
+    pub fn awaited_upgrade(&self, task: &Task, now: MonotonicTime) -> Option<Fault> {
         let specs = due_work(task).map(|(_, spec)| spec).chain(task.may_run().then(|| task.spec()));
-        let feature = specs.filter_map(|spec| state.newest_feature(spec)).max()?;
+        let feature = specs.filter_map(|spec| spec.newest_feature()).max()?;
         let has_capable_node = self.sessions.keys().any(|node| {
             self.liveness(node, now) == NodeLiveness::Live && self.supports(node, Some(feature))
         });

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use tidewire_shared::status::precheck::{ClusterIds, PrecheckReport, Waivers};
 use tidewire_shared::{
     Acknowledgement, ClusterId, ConnectionName, Desired, Epoch, NodeName, SecretName,
@@ -42,19 +42,19 @@ use super::vault::Sealed;
 use super::verdicts::CopyVerdicts;
 
 /// Format 5: the state before it held secrets and Kafka cluster IDs.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Deserialize)]
 pub struct StateV5(#[serde(with = "ClusterStateV5")] ClusterState);
 
 /// Format 6: adds stored secrets.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Deserialize)]
 pub struct StateV6(StateV5, BTreeMap<SecretName, RegisteredResource<Sealed>>);
 
-/// Format 7: adds the Kafka cluster IDs of tasks. Written at cluster version 1.
-#[derive(Debug, Serialize, Deserialize)]
+/// Format 7: adds the Kafka cluster IDs of tasks.
+#[derive(Debug, Deserialize)]
 pub struct StateV7(StateV6, SharedMap<TaskId, ClusterIds>);
 
-/// Format 8: adds the features of cluster version 2. A cluster at that version writes this format.
-#[derive(Debug, Serialize, Deserialize)]
+/// Format 8: adds the features of cluster version 2.
+#[derive(Debug, Deserialize)]
 pub struct StateV8 {
     older: StateV7,
     activity: TaskActivity,
@@ -65,11 +65,11 @@ pub struct StateV8 {
     topic_holds: BTreeMap<TaskName, TopicHolds>,
 }
 
-/// Format 10: adds table summaries. Written at cluster version 4, and as format 11 at version 5.
+/// Format 10: adds table summaries. Format 11 has the same layout.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV10(ClusterState, BTreeMap<TaskId, Arc<TableSummary>>);
 
-/// Format 12: adds the dismissed records of copies. Written at cluster version 6.
+/// Format 12: adds the dismissed records of copies.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV12(StateV10, BTreeMap<TaskId, u64>);
 
@@ -154,14 +154,6 @@ impl From<StateV7> for ClusterState {
     }
 }
 
-impl From<ClusterState> for StateV7 {
-    fn from(mut state: ClusterState) -> Self {
-        let secrets = mem::take(&mut state.secrets);
-        let clusters = mem::take(&mut state.clusters);
-        Self(StateV6(StateV5(state), secrets), clusters)
-    }
-}
-
 impl From<StateV8> for ClusterState {
     fn from(state: StateV8) -> Self {
         let StateV8 { older, activity, tokens, drills, restored, snapshot_requests, topic_holds } =
@@ -170,21 +162,7 @@ impl From<StateV8> for ClusterState {
     }
 }
 
-impl From<ClusterState> for StateV8 {
-    fn from(mut state: ClusterState) -> Self {
-        Self {
-            activity: mem::take(&mut state.activity),
-            tokens: mem::take(&mut state.tokens),
-            drills: mem::take(&mut state.drills),
-            restored: state.restored,
-            snapshot_requests: mem::take(&mut state.snapshot_requests),
-            topic_holds: mem::take(&mut state.topic_holds),
-            older: state.into(),
-        }
-    }
-}
-
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(remote = "ClusterState")]
 struct ClusterStateV5 {
     cluster_id: Option<ClusterId>,
@@ -230,7 +208,7 @@ struct ClusterStateV5 {
     cutovers: BTreeMap<TaskId, u64>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(remote = "Task")]
 struct TaskV5 {
     id: TaskId,
@@ -257,7 +235,7 @@ struct TaskV5 {
     retired: BTreeMap<u32, u64>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(remote = "Shard")]
 struct ShardV5 {
     assignment: Option<ShardOwner>,
@@ -273,13 +251,6 @@ struct ShardV5 {
 enum HistoryV5 {}
 
 impl HistoryV5 {
-    fn serialize<S: Serializer>(
-        history: &Ring<TaskHistoryEntry>,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(history.iter().map(|entry| (entry.at_ms, &entry.by, &entry.what)))
-    }
-
     fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Ring<TaskHistoryEntry>, D::Error> {
@@ -312,16 +283,6 @@ macro_rules! frozen_map {
         enum $name {}
 
         impl $name {
-            fn serialize<S: Serializer>(
-                map: &$map<$key, $live>,
-                serializer: S,
-            ) -> Result<S::Ok, S::Error> {
-                type Layout = $layout;
-                #[derive(Serialize)]
-                struct Value<'v>(#[serde(with = "Layout")] &'v $live);
-                serializer.collect_map(map.iter().map(|(key, value)| (key, Value(value))))
-            }
-
             fn deserialize<'de, D: Deserializer<'de>>(
                 deserializer: D,
             ) -> Result<$map<$key, $live>, D::Error> {

@@ -1,16 +1,13 @@
-//! Tests what resuming a failed task acknowledges, before and after the upgrade is finalized.
+//! Tests what resuming a failed task acknowledges.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_coordinator_core::state::stored::StateV8;
-use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction};
+use tidewire_coordinator_core::{CommandKind, TaskAction};
 use tidewire_shared::documents::spec::OnSlotLoss;
 use tidewire_shared::errors::acknowledgement::PublicationGap;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{Acknowledgement, Fault, FaultKind, Phase, Xid};
 
-use crate::commands::bincode_round_trip;
 use crate::lifecycle::running;
 use crate::missing_secret::phase;
 use crate::simulation::Cluster;
@@ -46,42 +43,22 @@ fn acknowledged(cluster: &Cluster) -> Vec<Acknowledgement> {
     cluster.state.task(&cluster.task(0)).expect("the task").acknowledgements()
 }
 
-fn finalize(cluster: &mut Cluster) {
-    let version = Feature::ACKNOWLEDGEMENTS.version;
-    cluster.propose(CommandKind::RaiseClusterVersion { version });
-}
-
 #[test]
 fn resuming_or_starting_acknowledges_only_earlier_failures() {
     let mut cluster = running(1);
-    finalize(&mut cluster);
     fail(&mut cluster, fault("was altered").acknowledged_by(gap(1)));
     assert_eq!(acknowledged(&cluster), [], "not resumed yet");
     request(&mut cluster, TaskAction::Resume);
     assert_eq!(acknowledged(&cluster), [gap(1)]);
-    fail(&mut cluster, fault("as an older node reports it"));
+    fail(&mut cluster, fault("has no acknowledgement"));
     assert_eq!(acknowledged(&cluster), [gap(1)], "only the earlier failure");
     request(&mut cluster, TaskAction::Start);
-    assert_eq!(acknowledged(&cluster), [text("as an older node reports it"), gap(1)]);
-}
-
-#[test]
-fn only_the_text_is_stored_until_the_upgrade_is_finalized() {
-    let mut cluster = running(1);
-    fail(&mut cluster, fault("lost: a table").acknowledged_by(gap(1)));
-    request(&mut cluster, TaskAction::Resume);
-    let stored = bincode_round_trip(&StateV8::from(cluster.state.clone()));
-    assert_eq!(ClusterState::from(stored), cluster.state);
-    finalize(&mut cluster);
-    fail(&mut cluster, fault("was altered").acknowledged_by(gap(2)));
-    request(&mut cluster, TaskAction::Resume);
-    assert_eq!(acknowledged(&cluster), [gap(2), text("lost: a table")]);
+    assert_eq!(acknowledged(&cluster), [text("has no acknowledgement"), gap(1)]);
 }
 
 #[test]
 fn later_failures_displace_an_acknowledgement() {
     let mut cluster = running(1);
-    finalize(&mut cluster);
     for xid in 1..=9 {
         fail(&mut cluster, fault("was altered").acknowledged_by(gap(xid)));
         request(&mut cluster, TaskAction::Resume);
@@ -95,7 +72,6 @@ fn task_recovers_by_itself_three_times_a_day_and_acknowledges_nothing() {
     (spec.name, spec.source.on_slot_loss) = ("task-0".parse().unwrap(), OnSlotLoss::Repair);
     let mut cluster = Cluster::new();
     cluster.join(crate::sample::node(0));
-    cluster.propose(CommandKind::RaiseClusterVersion { version: Feature::RECOVERY.version });
     cluster.create_with(0, Arc::new(spec.into()));
     request(&mut cluster, TaskAction::Start);
     let awaits = |cluster: &Cluster, seconds: u64| {

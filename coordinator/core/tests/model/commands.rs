@@ -9,7 +9,7 @@ use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptes
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use tidewire_coordinator_core::state::alert::{ResolveReason, TransitionKind};
-use tidewire_coordinator_core::state::stored::{StateV7, StateV13};
+use tidewire_coordinator_core::state::stored::StateV13;
 use tidewire_coordinator_core::{
     AlertTransition, Checkpoint, CheckpointReport, ClusterState, CommandKind, CommandOutcome,
     CommandRejection, DrainCause, NodeRegistration, PushStatus, RaftCommand, Sealed, Shard,
@@ -467,6 +467,8 @@ proptest! {
         commands in vec(command(), 1..200),
     ) {
         let mut state = run(&[], |_, _, _, _| {});
+        let raise = CommandKind::RaiseClusterVersion { version: tidewire_shared::version::OLDEST };
+        apply(&mut state, &RaftCommand::internal(Default::default(), raise)).expect("raised");
         for (command, _) in &commands {
             let raises = matches!(command.kind, CommandKind::RaiseClusterVersion { .. });
             if !raises && state.check_version(&command.kind).is_ok() {
@@ -474,8 +476,7 @@ proptest! {
                 drop(apply(&mut state, &command));
             }
         }
-        let stored = bincode_round_trip(&StateV7::from(state.clone()));
-        prop_assert_eq!(ClusterState::from(stored), state);
+        prop_assert_eq!(store_and_load(&state), state);
     }
 
     #[test]

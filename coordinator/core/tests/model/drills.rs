@@ -92,17 +92,6 @@ fn fault_that_did_not_happen_has_no_evidence_and_no_recovery() {
 }
 
 #[test]
-fn isolation_drill_is_refused_before_cluster_version_3() {
-    let mut cluster = streaming(1);
-    let drill = Arc::new(planned(&cluster, HEALTHY, DrillFault::IsolateNode).unwrap());
-    let record = CommandKind::RecordDrill { drill };
-    for (version, is_allowed) in [(2, false), (3, true)] {
-        cluster.propose(CommandKind::RaiseClusterVersion { version });
-        assert_eq!(cluster.state.check_version(&record).is_ok(), is_allowed);
-    }
-}
-
-#[test]
 fn isolation_is_proven_by_cut_connections_and_a_former_owner_that_stopped() {
     let mut cluster = streaming(1);
     let drill = planned(&cluster, HEALTHY, DrillFault::IsolateNode).unwrap();

@@ -197,23 +197,12 @@ fn probes_of_many_routes_are_limited_and_every_route_gets_its_turn() {
 
 #[test]
 fn nothing_is_probed_without_a_second_node_that_could_take_over() {
-    let drained = |cluster: &mut Cluster| {
-        let cause = tidewire_coordinator_core::DrainCause::Asked;
-        cluster.propose(CommandKind::DrainNode { node: sample::node(1), cause });
-    };
-    let downgrade = |cluster: &mut Cluster, node| {
-        cluster.with(node, |process| process.supported_version = 2);
-        cluster.change_leader();
-    };
-    let changes: [&dyn Fn(&mut Cluster); 3] =
-        [&drained, &|it| downgrade(it, 0), &|it| downgrade(it, 1)];
-    for change in changes {
-        let mut cluster = one_task(2);
-        change(&mut cluster);
-        set_route(&mut cluster, 0, unreachable());
-        cluster.steps(300);
-        assert!(rounds(&cluster).is_empty() && cluster.owners.len() == 1);
-    }
+    let mut cluster = one_task(2);
+    let cause = tidewire_coordinator_core::DrainCause::Asked;
+    cluster.propose(CommandKind::DrainNode { node: sample::node(1), cause });
+    set_route(&mut cluster, 0, unreachable());
+    cluster.steps(300);
+    assert!(rounds(&cluster).is_empty() && cluster.owners.len() == 1);
 }
 
 #[test]

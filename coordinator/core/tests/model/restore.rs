@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use tidewire_coordinator_core::apply::restore::RestoreOptions;
-use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction, check, phase_of};
+use tidewire_coordinator_core::{
+    ClusterState, CommandKind, RaftCommand, TaskAction, apply, check, phase_of,
+};
 use tidewire_shared::documents::spec::{AtLimit, Delivery};
-use tidewire_shared::{Desired, Epoch, FaultKind, Phase, TaskSpec, version};
+use tidewire_shared::{Desired, Epoch, FaultKind, Phase, TaskSpec, WallTime, version};
 
 use crate::sample;
 use crate::simulation::Cluster;
@@ -104,12 +106,13 @@ fn paused_restore_stops_surviving_owners() {
 }
 
 #[test]
-fn nodes_that_cannot_check_lineage_get_no_shards() {
-    let mut cluster = with_running_task();
-    cluster.with(0, |node| node.supported_version = version::OLDEST);
-    let backup = cluster.state.clone();
-    restore(&mut cluster, &backup, RestoreOptions::default());
-    assert_eq!(running_epochs(&cluster), []);
+fn backup_of_an_unsupported_version_is_raised() {
+    let mut state = ClusterState::default();
+    let bootstrap = CommandKind::Bootstrap { cluster: "c1".parse().expect("an ID") };
+    apply(&mut state, &RaftCommand::internal(WallTime::default(), bootstrap)).expect("applied");
+    assert_eq!(state.cluster_version(), 1);
+    state.restore(WallTime::default(), RestoreOptions::default());
+    assert_eq!(state.cluster_version(), version::OLDEST);
 }
 
 #[test]

@@ -116,6 +116,7 @@ impl Cluster {
             actions: Vec::new(),
             owners: BTreeMap::new(),
         };
+        cluster.propose(CommandKind::RaiseClusterVersion { version: version::OLDEST });
         cluster.propose(CommandKind::Bootstrap { cluster: "c1".parse().expect("id") });
         cluster
     }
@@ -334,8 +335,6 @@ impl Cluster {
             LeaderAction::Probe { round, nodes, task } => {
                 for node in nodes {
                     let process = self.processes.get_mut(&node).expect("the node exists");
-                    let required = version::Feature::ISOLATION_FAILOVER.version;
-                    assert!(required <= process.supported_version, "{node} is too old to probe");
                     let wait = if process.is_cut_off() { PROBE_TIMEOUT } else { Duration::ZERO };
                     let mut result = process.route.clone();
                     if result.is_ok() && self.rejected_logins.contains(&task) {

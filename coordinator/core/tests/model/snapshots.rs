@@ -7,9 +7,9 @@ use tidewire_coordinator_core::{
     changed_immutable_key, difference,
 };
 use tidewire_shared::documents::spec::{Delivery, PostgresTask, SnapshotMode};
-use tidewire_shared::{FaultKind, Health, Phase, TaskName, TaskSpec, WallTime, version};
+use tidewire_shared::{FaultKind, Health, Phase, TaskName, TaskSpec, WallTime};
 
-use crate::missing_secret::{owner, phase, start};
+use crate::missing_secret::{phase, start};
 use crate::sample;
 use crate::simulation::Cluster;
 
@@ -123,22 +123,6 @@ fn only_running_exactly_once_cdc_tasks_accept_requests() {
         assert!(refused.remedy().text().contains(remedy), "{refused:?}");
         assert_eq!(stored(&cluster), []);
     }
-}
-
-#[test]
-fn requests_need_cluster_version_2_and_a_node_that_supports_it() {
-    let mut cluster = running(sample::spec("task-0"));
-    assert!(cluster.state.check_version(&command(&cluster, &[], false)).is_err());
-    cluster.propose(CommandKind::RaiseClusterVersion { version: 2 });
-    assert_eq!(cluster.state.check_version(&command(&cluster, &[], false)), Ok(()));
-    request(&mut cluster, &[], false).expect("accepted");
-    cluster.join(sample::node(1));
-    cluster.with(1, |process| process.supported_version = version::OLDEST);
-    cluster.kill(&sample::node(0));
-    cluster.steps(300);
-    assert!(cluster.owners.values().all(|(node, _)| *node != sample::node(1)));
-    cluster.join(sample::node(2));
-    cluster.until("the task moves", |it| owner(it, 0) == Some(sample::node(2)));
 }
 
 #[test]

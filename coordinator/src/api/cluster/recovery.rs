@@ -60,10 +60,8 @@ async fn take_backup(
     let state = leader.handle().state();
     let key = backup_key(leader.vault().key_in_use(&state), &request.key)?;
     let action = format!("back up with key {}", key.id());
-    match leader.record_action("cluster", &action).await {
-        Ok(true) => {}
-        Ok(false) => tracing::info!(by = leader.caller(), object = "cluster", action, "access"),
-        Err(error) => return Err(error::propose_failed(leader.handle(), "backup", error).await),
+    if let Err(error) = leader.record_action("cluster", &action).await {
+        return Err(error::propose_failed(leader.handle(), "backup", error).await);
     }
 
     let state = leader.handle().state();

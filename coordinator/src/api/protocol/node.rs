@@ -16,7 +16,7 @@ use tidewire_proto::node::v1::{
     WorkOrder,
 };
 use tidewire_proto::transport::effective_code;
-use tidewire_shared::{Epoch, NodeName, ShardId};
+use tidewire_shared::{Epoch, Fault, NodeName, ShardId, version};
 use tidewire_tls::ConnectionInfo;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -65,6 +65,7 @@ impl NodeService for NodeApi {
         };
         let register = registration(register)?;
         caller.check_node(&register.name)?;
+        version::check_member(format!("node {}", register.name), supported).map_err(too_old)?;
         let opened = leader.open_session(register, supported, location).await;
         let (key, inbox) = opened.map_err(|error| open_failed(&leader, error))?;
         tokio::spawn(async move {
@@ -170,6 +171,12 @@ fn registration(register: Register) -> Result<NodeRegistration, ConvertError> {
         host: register.host,
         pid: register.pid,
     })
+}
+
+/// Refuses a node of an unsupported release. The message repeats the remedy, because such a node
+/// logs only the message.
+fn too_old(Fault { object, message, remedy, .. }: Fault) -> Status {
+    error::refused(&object, &format!("{message}; fix: {remedy}"), remedy)
 }
 
 fn open_failed(leader: &LeaderHandle, error: OpenError) -> Status {

@@ -6,7 +6,6 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, CommandOutcome, TaskA
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
 use tidewire_shared::documents::spec::CreateTopics;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{TaskId, TaskSpec};
 use tonic::Status;
 
@@ -60,9 +59,8 @@ pub(crate) fn apply_command(
     })
 }
 
-/// Replaces the replication factor `auto` with 3 if the cluster version does not allow `auto`, or
-/// if the task has run with 3. A document without a replication factor is therefore still unchanged
-/// after an upgrade.
+/// Replaces the replication factor `auto` with 3 if the task has run with 3. Releases before 0.3.0
+/// stored 3 for a document without a replication factor, and that document must count as unchanged.
 pub(super) fn keep_earlier_replication_default(state: &ClusterState, spec: &mut TaskSpec) {
     let usual = i32::from(CreateTopics::USUAL_REPLICAS);
     let task = state.task_named(spec.name()).filter(|task| task.has_run());
@@ -70,8 +68,7 @@ pub(super) fn keep_earlier_replication_default(state: &ClusterState, spec: &mut 
     if let TaskSpec::PostgresToKafka(task) = spec
         && let Some(topics) = &mut task.target.create_topics
         && topics.replication_factor == CreateTopics::AUTO_REPLICAS
-        && (state.cluster_version() < Feature::AUTO_REPLICAS.version
-            || stored.is_some_and(|stored| stored.replication_factor == usual))
+        && stored.is_some_and(|stored| stored.replication_factor == usual)
     {
         topics.replication_factor = usual;
     }

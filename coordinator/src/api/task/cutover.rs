@@ -12,7 +12,6 @@ use tidewire_coordinator_core::{
 };
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage};
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
-use tidewire_shared::version::Feature;
 use tidewire_shared::{TaskId, TopicHold};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -111,7 +110,7 @@ pub(crate) async fn step(
         let kind = CommandKind::SetDesired { task: id.clone(), action: TaskAction::Pause };
         propose(&leader, request_id(String::new())?, kind, &object).await?;
     }
-    if is_last && state.allows(Feature::RECORD_CUTOVER) {
+    if is_last {
         let topics = facts.partitions.iter().map(|at| at.topic.clone()).collect();
         let kind = CommandKind::RecordCutover { task: id, revision: task.revision(), topics };
         propose(&leader, request_id(String::new())?, kind, &object).await?;

@@ -88,7 +88,7 @@ pub(crate) async fn move_task(
         None => only_shard(task)?,
     };
     with_term(&leader, |term| {
-        term.observed.check_support(&state, task, &node)?;
+        term.observed.check_support(task, &node)?;
         term.observed.check_capacity(&state, &shard, &node)
     })?
     .map_err(|rejection| error::rejected(&rejection))?;

@@ -12,7 +12,6 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, Task, TaskAction, set
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::node::v1::Recover;
 use tidewire_proto::task::v1::Recovery;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{Phase, Remedy, TaskId};
 use tokio::time::Instant;
 use tonic::Status;
@@ -63,26 +62,17 @@ pub(crate) async fn recover(
     Ok(pb::RecoverTaskResponse { task: Some(view_task(&leader, &id, &object)?), recovery })
 }
 
-/// Returns the task if it reads from PostgreSQL, and every node that may run it supports
-/// recoveries.
+/// Returns the task if it reads from PostgreSQL.
 pub(super) fn postgres_task<'s>(
     state: &'s ClusterState,
     id: &TaskId,
     object: &str,
 ) -> Result<&'s Task, Status> {
     let task = state.task(id).ok_or_else(|| error::task_not_found(object))?;
-    let rewind =
-        |text, to| Remedy::run(text, format!("tidewire task rewind {} --to {to}", task.name()));
     if task.spec().as_postgres().is_none() {
-        let remedy = rewind("move its offsets instead", "POSITION");
+        let rewind = format!("tidewire task rewind {} --to POSITION", task.name());
+        let remedy = Remedy::run("move its offsets instead", rewind);
         return Err(error::invalid(object, "copies topics, so it has no slot", remedy));
-    }
-    if !state.allows(Feature::RECOVERY) {
-        let message =
-            format!("{} requires cluster version {}", Feature::RECOVERY, Feature::RECOVERY.version);
-        let remedy = Remedy::run("finalize the upgrade", "tidewire cluster finalize-upgrade")
-            .or(rewind("skip the lost changes, then resume and repair the task", "now"));
-        return Err(error::refused(object, &message, remedy));
     }
     Ok(task)
 }

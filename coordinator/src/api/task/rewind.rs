@@ -13,7 +13,6 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{each, required};
 use tidewire_proto::node::v1::{RewindCopy, RewindDone, RewindLog, Rewound, ShardAtRest};
 use tidewire_proto::task::v1 as wire;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{
     CopyRewindTarget, Fault, FaultKind, Lsn, Remedy, RetryClass, ShardId, TaskId, TaskName,
     TaskSpec, WalRewindTarget,
@@ -286,7 +285,8 @@ impl<'a> StoppedTask<'a> {
             shards: self.shards.iter().filter_map(|shard| self.stopped_shard(shard)).collect(),
             places: request.places.clone(),
             before: self.task.predecessors().iter().map(wire_generation).collect(),
-            may_split_positions: self.leader.handle().state().allows(Feature::SPLIT_POSITIONS),
+            // Nodes of release 0.7.0 read this flag.
+            may_split_positions: true,
         };
         self.leader.run_order(order).await.map_err(|error| rewind_failed(error, self.task.name()))
     }

@@ -7,7 +7,6 @@ use tidewire_coordinator_core::{
     ClusterState, CommandKind, ObservedCluster, TableWork, Task, phase_of,
 };
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{Phase, Remedy, TableReport};
 use tonic::Status;
 
@@ -85,7 +84,7 @@ async fn record(
             .unwrap_or_default(),
         Some(Err(rejection)) => return Err(error::rejected(rejection)),
         None => {
-            let tables = select(leader, &state, task, &request)?;
+            let tables = select(leader, task, &request)?;
             let oids = tables.keys().copied().collect();
             propose(leader, request_id, request.command(task, tables), &object).await?;
             oids
@@ -120,32 +119,17 @@ fn copy_dismissal(
 /// Checks that the task accepts the request, and returns the named tables by OID.
 fn select(
     leader: &LeaderHandle,
-    state: &ClusterState,
     task: &Task,
     request: &TableRequest,
 ) -> Result<BTreeMap<u32, String>, Status> {
     let names = &request.tables;
-    let work = request.work;
-    let cancel = request.cancel;
-    let feature = match work {
-        TableWork::Snapshot => Feature::SNAPSHOTS,
-        TableWork::Repair => Feature::REPAIRS,
-    };
-
-    state
-        .check_version(&request.command(task, BTreeMap::new()))
-        .map_err(|rejection| error::rejected(&rejection))?;
-    match task.check_table_request(work, cancel) {
-        Ok(()) => with_term(leader, |term| check_owner(&term.observed, task, feature))??,
-        // Let the request through, so that the state machine refuses it and writes the refusal to
-        // the audit log.
-        Err(_) if names.is_empty() => {}
-        Err(rejection) => return Err(error::rejected(&rejection)),
-    }
-
     if names.is_empty() {
+        // The state machine checks this request, and writes a refusal to the audit log.
         return Ok(BTreeMap::new());
     }
+    task.check_table_request(request.work, request.cancel)
+        .map_err(|rejection| error::rejected(&rejection))?;
+
     let tables = with_term(leader, |term| reported_tables(&term.observed, task))??;
     let mut found = Vec::new();
     for name in names {
@@ -156,22 +140,6 @@ fn select(
         }
     }
     Ok(found.into_iter().map(|table| (table.oid, table.name.clone())).collect())
-}
-
-/// Refuses the request if the task's owner does not support `feature`. The request would take the
-/// task off that node, and there may be no other node.
-fn check_owner(observed: &ObservedCluster, task: &Task, feature: Feature) -> Result<(), Status> {
-    let mut owners = task.shards().filter_map(|(_, shard)| Some(&shard.assignment()?.node));
-    let too_old = owners
-        .find(|node| observed.session(node).is_some() && !observed.supports(node, Some(feature)));
-    let Some(node) = too_old else { return Ok(()) };
-    let name = task.name();
-    Err(error::refused(
-        &format!("task {name}"),
-        &format!("runs on node {node}, which does not support {feature}"),
-        Remedy::from("upgrade the node")
-            .or(Remedy::run("move the task", format!("tidewire task move {name} --to NODE"))),
-    ))
 }
 
 /// Returns the tables that the task's owner reports.

@@ -6,15 +6,14 @@ use tidewire_proto::connection::v1::{ConnectionTest, Discovery};
 use tidewire_proto::consumer::v1::GetConsumerDefinitionsResponse;
 use tidewire_proto::cutover::v1::TranslateOffsetsResponse;
 use tidewire_proto::node::v1 as pb;
-use tidewire_proto::node::v1::drill_order::Step;
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::position::v1::{Backlog, SourceEnd};
 use tidewire_proto::tail::v1::TailTaskResponse;
 use tidewire_proto::task::v1 as wire;
 use tidewire_proto::verify::v1::VerifyTaskResponse;
+use tidewire_shared::TaskSpec;
 use tidewire_shared::version::Feature;
-use tidewire_shared::{Connection, TaskSpec};
 
 /// A request to a node that has one type of response.
 pub(crate) trait TypedOrder {
@@ -70,61 +69,35 @@ orders! {
         needs |order| of_spec(&order.spec);
     pb::RewindLog: Work::RewindLog => Rewind(pb::RewindDone), needs |order| of_spec(&order.spec);
     pb::RewindCopy: Work::RewindCopy => Rewind(pb::RewindDone), needs |order| of_spec(&order.spec);
-    pb::Recover: Work::Recover => Rewind(pb::RewindDone),
-        needs |order| of_spec(&order.spec).max(Some(Feature::RECOVERY));
+    pb::Recover: Work::Recover => Rewind(pb::RewindDone), needs |order| of_spec(&order.spec);
     pb::ReleaseSlot: Work::ReleaseSlot => CleanUp(pb::CleanUpDone),
-        needs |order| of_spec(&order.spec).max(Some(Feature::RECOVERY));
-    pb::CountBacklog: Work::CountBacklog => Backlog(Backlog),
-        needs |order| of_spec(&order.spec).max(Some(Feature::BACKLOG));
+        needs |order| of_spec(&order.spec);
+    pb::CountBacklog: Work::CountBacklog => Backlog(Backlog), needs |order| of_spec(&order.spec);
     pb::ReadSourceEnd: Work::ReadSourceEnd => SourceEnd(SourceEnd),
-        needs |order| of_spec(&order.spec).max(Some(Feature::READ_SOURCE_END));
-    pb::Tail: Work::Tail => Tail(TailTaskResponse),
-        needs |order| of_spec(&order.spec).max(Some(Feature::TAIL));
+        needs |order| of_spec(&order.spec);
+    pb::Tail: Work::Tail => Tail(TailTaskResponse), needs |order| of_spec(&order.spec);
     pb::DefineConsumer: Work::DefineConsumer => Consumer(GetConsumerDefinitionsResponse),
-        needs |order| of_spec(&order.spec).max(Some(Feature::CONSUMER));
-    pb::Compare: Work::Compare => Compare(CompareTaskResponse),
-        needs |order| of_spec(&order.spec).max(Some(Feature::COMPARE));
+        needs |order| of_spec(&order.spec);
+    pb::Compare: Work::Compare => Compare(CompareTaskResponse), needs |order| of_spec(&order.spec);
     // This order needs no feature: it never contacts Kafka, and the WAL budget must hold while a
     // task waits for an upgraded node.
     pb::WeighWal: Work::WeighWal => WalWeighed(pb::WalWeighed), needs |_| None;
     pb::Verify: Work::Verify => Verify(VerifyTaskResponse),
-        needs |order| order.start.as_ref().and_then(of_verification).max(Some(Feature::VERIFY));
+        needs |order| of_spec(&order.start.as_ref()?.spec);
     pb::Cutover: Work::Cutover => Cutover(pb::CutoverFacts),
-        needs |order| of_copy(&order.task).max(Some(of_cutover(order)));
+        needs |order| of_spec(&order.task.as_ref()?.spec);
     pb::Translate: Work::Translate => Translate(TranslateOffsetsResponse),
-        needs |order| of_copy(&order.task).max(Some(Feature::TRANSLATE));
-    pb::Failback: Work::Failback => Failback(pb::FailbackDone),
-        needs |_| Some(Feature::OFFSET_MAPS);
-    pb::DrillOrder: Work::Drill => Drill(pb::DrillStepDone), needs |order| match order.step {
-        Some(Step::Isolate(_) | Step::EndIsolation(_)) => Some(Feature::ISOLATE_DRILL),
-        _ => Some(Feature::DRILLS),
-    };
-    TestConnection: |order| Work::Test(order.0) => Tested(ConnectionTest),
-        needs |order| of_connection(&order.0);
-    DiscoveryOrder: |order| Work::Discover(order.0) => Discovered(Discovery),
-        needs |order| of_connection(&order.0);
+        needs |order| of_spec(&order.task.as_ref()?.spec);
+    pb::Failback: Work::Failback => Failback(pb::FailbackDone), needs |_| None;
+    pb::DrillOrder: Work::Drill => Drill(pb::DrillStepDone), needs |_| None;
+    TestConnection: |order| Work::Test(order.0) => Tested(ConnectionTest), needs |_| None;
+    DiscoveryOrder: |order| Work::Discover(order.0) => Discovered(Discovery), needs |_| None;
     DiscoverColumns: |order| Work::Discover(order.0) => Columns(pb::DiscoveredColumns),
-        needs |order| of_connection(&order.0);
+        needs |_| None;
 }
 
 fn of_spec(spec: &Option<wire::TaskSpec>) -> Option<Feature> {
     TaskSpec::try_from(spec.clone()?).ok()?.newest_feature()
-}
-
-fn of_verification(start: &pb::VerifyStart) -> Option<Feature> {
-    of_spec(&start.spec).max(start.is_scheduled.then_some(Feature::COPY_VERDICTS))
-}
-
-fn of_cutover(order: &pb::Cutover) -> Feature {
-    if order.is_survey { Feature::COPY_GROUPS } else { Feature::OFFSET_MAPS }
-}
-
-fn of_copy(task: &Option<pb::CopyTask>) -> Option<Feature> {
-    of_spec(&task.as_ref()?.spec)
-}
-
-fn of_connection(order: &pb::ConnectionWork) -> Option<Feature> {
-    Connection::try_from(order.connection.clone()?).ok()?.newest_feature()
 }
 
 #[cfg(test)]
@@ -137,10 +110,8 @@ mod tests {
 apiVersion: tidewire/v1
 kind: postgres_to_kafka
 name: orders
-source: {hosts: ['db:5432'], database: shop, user: app}
-target:
-  brokers: ['kafka:9092']
-  security: {protocol: ssl, ca: {file: /ca.pem}, skipHostnameVerification: true}
+source: {hosts: ['db:5432'], database: shop, user: app, filterOn: server}
+target: {brokers: ['kafka:9092']}
 objects: [{tables: [public.orders], topic: orders}]
 ";
 
@@ -148,10 +119,8 @@ objects: [{tables: [public.orders], topic: orders}]
     fn orders_require_only_the_features_that_they_use() {
         let spec = Some(wire::TaskSpec::from(Document::parse(TASK).unwrap().spec));
         let precheck = pb::Precheck { spec: spec.clone(), ..Default::default() };
-        assert_eq!(precheck.feature(), Some(Feature::SKIP_HOSTNAME_VERIFICATION));
+        assert_eq!(precheck.feature(), Some(Feature::FILTER_ON));
         assert_eq!(pb::WeighWal { spec, ..Default::default() }.feature(), None);
-        assert_eq!(pb::Tail::default().feature(), Some(Feature::TAIL));
-        let survey = pb::Cutover { is_survey: true, ..Default::default() };
-        assert_eq!(survey.feature(), Some(Feature::COPY_GROUPS));
+        assert_eq!(pb::Tail::default().feature(), None);
     }
 }

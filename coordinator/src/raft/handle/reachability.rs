@@ -11,10 +11,8 @@ use tidewire_proto::raft::v1::IdentifyRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
 use tidewire_shared::version;
 use tidewire_tls::{ClusterTlsMode, dns_problem, handshake_fault};
-use tonic::Code;
 
 use super::{GroupStatus, MemberRole, MemberStatus, RaftHandle};
-use crate::raft::network::is_up;
 
 /// A coordinator that does not answer a probe within this time counts as down.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -151,18 +149,6 @@ impl RaftHandle {
             self.channels.get(&self.dialer, &member.address).map_err(|fault| fault.to_string())?;
         let found = match MemberServiceClient::new(channel).identify(IdentifyRequest {}).await {
             Ok(response) => response.into_inner(),
-            // Release 0.1.0 cannot identify itself.
-            Err(status) if status.code() == Code::Unimplemented => {
-                return is_up(self.dialer(), &member.address)
-                    .await
-                    .then_some(Capabilities {
-                        version: version::OLDEST,
-                        tls_mode: None,
-                        release: String::new(),
-                        is_reached_by_nodes: false,
-                    })
-                    .ok_or_else(|| "starting".to_owned());
-            }
             Err(status) => {
                 if let Some(fault) = handshake_fault(&status) {
                     return Err(fault.message.clone());
@@ -181,9 +167,8 @@ impl RaftHandle {
             return Err("the address belongs to another member".to_owned());
         }
 
-        let version = found.supported_version.max(version::OLDEST);
         Ok(Capabilities {
-            version,
+            version: found.supported_version,
             tls_mode: found.tls_mode.parse().ok(),
             release: found.release,
             is_reached_by_nodes: found.reached_by_nodes,

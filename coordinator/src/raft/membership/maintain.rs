@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use tidewire_coordinator_core::{CommandKind, CommandOutcome, RaftCommand};
-use tidewire_shared::version;
 
 use super::{ChangeError, MembershipPermit};
 use crate::clock;
@@ -48,9 +47,7 @@ impl RaftHandle {
 
     async fn bootstrap(&self, version: u32) -> Result<CommandOutcome, ProposeError> {
         let propose = |kind| self.propose(RaftCommand::internal(clock::wall_now(), kind));
-        if version > version::OLDEST {
-            propose(CommandKind::RaiseClusterVersion { version }).await?;
-        }
+        propose(CommandKind::RaiseClusterVersion { version }).await?;
         propose(CommandKind::Bootstrap { cluster: self.identity.cluster.clone() }).await
     }
 

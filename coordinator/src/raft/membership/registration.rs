@@ -106,7 +106,7 @@ impl RaftHandle {
                         address,
                         error = status.message(),
                         "the new address is not registered yet; check --advertise, and that the \
-                         other coordinators are upgraded and have a leader"
+                         other coordinators have a leader"
                     )
                 }
                 Ok(_) | Err(_) => {}

@@ -17,7 +17,7 @@ use openraft::raft::AppendEntriesRequest;
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::peer::v1::EndTermRequest;
 use tidewire_proto::peer::v1::peer_service_client::PeerServiceClient;
-use tidewire_shared::{Remedy, version};
+use tidewire_shared::Remedy;
 
 use super::{ChangeError, MembershipPermit, refused};
 use crate::raft::handle::{MemberStatus, RaftHandle};
@@ -68,7 +68,7 @@ impl Participants {
         others.retain(|member| obstacle(member).is_none());
         if others.len() < votes_needed {
             let message = format!("too few other voters can elect a new leader{causes}");
-            return Err(refusal(&message, "add, start or upgrade other coordinators first".into()));
+            return Err(refusal(&message, "add or start other coordinators first".into()));
         }
         others.sort_by_key(|member| (Some(member.name.as_str()) != named, member.lag));
         Ok(Self { successor: others.remove(0), others })
@@ -77,11 +77,12 @@ impl Participants {
 
 /// Returns why a probed member cannot take part in a transfer.
 fn obstacle(member: &MemberStatus) -> Option<&'static str> {
-    match member.supported_version {
-        _ if !member.role.is_voter() => Some("is not a voter yet"),
-        None => Some("is unreachable"),
-        Some(version::OLDEST) => Some("runs release 0.1.0"),
-        Some(_) => None,
+    if !member.role.is_voter() {
+        Some("is not a voter yet")
+    } else if !member.healthy {
+        Some("is unreachable")
+    } else {
+        None
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reads the log entries, states and Raft messages that earlier releases wrote.
 //!
-//! Each fixture must decode to a value given by field name, which detects reordered fields. It must
-//! also encode to the same bytes again, because older members read them during a rolling upgrade.
+//! Each fixture must decode to a value given by field name, which detects reordered fields. What the
+//! previous release reads during a rolling upgrade must also encode to the same bytes again.
 //! docs/development/stored-data.md explains how to add one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,6 @@ use openraft::raft::{
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tidewire_coordinator_core::state::stored::StateV7;
 use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand, apply, check};
 
 use super::variants::variants;
@@ -43,7 +42,7 @@ pub(super) fn fixture(release: &str, name: &str, generate: impl FnOnce() -> Vec<
     std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-fn commands(release: &str) -> Vec<RaftCommand> {
+pub(super) fn commands(release: &str) -> Vec<RaftCommand> {
     let yaml = std::fs::read(path(release, "commands.yaml")).expect("read");
     serde_saphyr::from_slice(&yaml).unwrap_or_else(|error| panic!("{error}"))
 }
@@ -121,28 +120,22 @@ fn read_state(release: &str, format: u16) -> (ClusterState, Vec<u8>) {
 }
 
 #[test]
-fn writable_state_formats_are_written_unchanged() {
-    let (v7, bytes) = read_state("0.1.0", 7);
-    assert!(codec::encode_as(7, &StateV7::from(v7.clone())).expect("encode") == bytes);
-    let (v8, bytes) = read_state("0.2.0", 8);
-    assert!(codec::encode_state(&v8).expect("encode") == bytes);
+fn states_of_all_releases_are_read_whole() {
+    let (v7, _) = read_state("0.1.0", 7);
+    let (v8, _) = read_state("0.2.0", 8);
     assert!(v7.tasks().all(|task| v8.task(task.id()) == Some(task)));
     assert_eq!(v8.last_snapshot_request(&"backfill".parse().expect("a name")), 1_790_000_071_000);
     assert_eq!(v8.topic_holds(&"migration".parse().expect("a name")).len(), 2);
     assert_eq!(v8, replay("0.2.0"));
-    let (v9, bytes) = read_state("0.3.0", 9);
-    assert!(codec::encode_state(&v9).expect("encode") == bytes);
+    let (v9, _) = read_state("0.3.0", 9);
     assert_eq!((v9.revocations().len(), v9.last_backup_ms()), (2, Some(1_790_000_082_900)));
     assert_eq!(v9, replay("0.3.0"));
-    let (v10, bytes) = read_state("0.4.0", 10);
-    assert!(codec::encode_state(&v10).expect("encode") == bytes);
+    let (v10, _) = read_state("0.4.0", 10);
     assert_eq!(v10.table_summary(&"t4".parse().expect("an ID")).map(|it| it.warnings), Some(3));
     assert_eq!(v10, replay("0.4.0"));
-    let (v11, bytes) = read_state("0.5.0", 11);
-    assert!(codec::encode_state(&v11).expect("encode") == bytes);
+    let (v11, _) = read_state("0.5.0", 11);
     assert_eq!(v11, replay("0.5.0"));
-    let (v12, bytes) = read_state("0.6.0", 12);
-    assert!(codec::encode_state(&v12).expect("encode") == bytes);
+    let (v12, _) = read_state("0.6.0", 12);
     let task = "t1".parse().expect("an ID");
     assert_eq!((v11.undismissed_records(&task), v12.undismissed_records(&task)), (74, 0));
     assert_eq!(v12, replay("0.6.0"));
@@ -153,16 +146,21 @@ fn writable_state_formats_are_written_unchanged() {
     assert!(codec::encode_state(&v14).expect("encode") == bytes);
     assert!(v14.digest_of(&"pause-orders".parse().expect("an ID")).is_some());
     assert_eq!(v14, replay("0.8.0"));
+
+    // A snapshot that is taken before the version is raised loses nothing.
+    for state in [v7, v8, v9, v10, v11, v12] {
+        let bytes = codec::encode_state(&state).expect("encode");
+        assert_eq!(codec::decode_state(&bytes).expect("decode"), state);
+    }
 }
 
 #[test]
-fn commands_of_a_version_are_refused_while_the_previous_format_is_written() {
-    for [previous, release] in RELEASES[1..].array_windows() {
-        let state = replay(previous);
-        // The first command raises the version.
-        for command in &commands(release)[1..] {
-            assert!(state.check_version(&command.kind).is_err(), "{command:?}");
-        }
+fn commands_of_the_newest_version_are_refused_while_the_previous_format_is_written() {
+    let [.., previous, release] = RELEASES;
+    let state = replay(previous);
+    // The first command raises the version.
+    for command in &commands(release)[1..] {
+        assert!(state.check_version(&command.kind).is_err(), "{command:?}");
     }
 }
 

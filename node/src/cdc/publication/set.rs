@@ -32,8 +32,6 @@ pub(crate) struct Publications {
     pub(super) stored: Option<PgPosition>,
     /// What the user has accepted by resuming the task.
     pub(super) acknowledged: Vec<Acknowledgement>,
-    /// Whether existing publications may be made to publish generated columns.
-    pub(super) may_publish_generated: bool,
     /// Whether the shard continues after a gap that the user has accepted.
     pub(crate) has_accepted_gap: bool,
     /// Pending task log lines about changes.
@@ -65,7 +63,6 @@ impl Publications {
             list: unread.collect(),
             stored: None,
             acknowledged: Vec::new(),
-            may_publish_generated: false,
             has_accepted_gap: false,
             log_lines: Vec::new(),
         }

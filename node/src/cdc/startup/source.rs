@@ -129,7 +129,7 @@ impl SourceSide {
             spec,
             start: task.start,
             wants_messages: task.format.debezium.messages.is_some(),
-            wants_catch_up: assignment.may_read_by_sql && catch_up::is_wanted(task),
+            wants_catch_up: catch_up::is_wanted(task),
             snapshot_mode: task.snapshot.mode,
             snapshot_requests: assignment.snapshot_requests.clone(),
             owner,

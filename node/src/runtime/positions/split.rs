@@ -10,7 +10,7 @@ use tidewire_shared::{KafkaPosition, PgPosition};
 use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 
 /// The most topics, tables or partitions in a position that is stored in one record. Such a record
-/// has some kilobytes, and earlier releases can read it.
+/// has some kilobytes.
 const MAX_UNSPLIT_OBJECTS: usize = 128;
 
 /// The position of either route.

@@ -32,7 +32,6 @@ impl Partition {
             node: "node-1".parse().unwrap(),
             lineage: None,
             details: DetailLog::default(),
-            may_split: true,
             splitter: Default::default(),
             log_ends: Some(SharedLogEnds::default()),
             provenance: WriterProvenance::default(),
@@ -202,24 +201,20 @@ fn next_writer_removes_the_parts_that_a_rewind_has_dropped() {
     partition.commit(&copy_entry(200), &[]);
 
     partition.writer.splitter = Default::default();
-    partition.writer.may_split = false;
     partition.commit(&copy_entry(2), &[]);
     assert!(partition.last_record().split.is_some());
     partition.assert_holds(&copy_entry(2));
 }
 
 #[test]
-fn position_stays_in_one_record_if_it_is_small_or_the_upgrade_is_not_finalized() {
-    for (tables, may_split) in [(100, true), (1_000, false)] {
-        let entry = postgres_entry(tables);
-        let mut partition = Partition::new();
-        partition.writer.may_split = may_split;
-        partition.commit(&entry, &[]);
+fn small_position_stays_in_one_record() {
+    let entry = postgres_entry(100);
+    let mut partition = Partition::new();
+    partition.commit(&entry, &[]);
 
-        let keys: BTreeSet<_> = partition.records.iter().map(|(key, _)| key.as_str()).collect();
-        assert_eq!((keys, partition.last_record().split), ([KEY].into(), None));
-        partition.assert_holds(&entry);
-    }
+    let keys: BTreeSet<_> = partition.records.iter().map(|(key, _)| key.as_str()).collect();
+    assert_eq!((keys, partition.last_record().split), ([KEY].into(), None));
+    partition.assert_holds(&entry);
 }
 
 #[test]

@@ -48,8 +48,6 @@ pub(crate) struct PositionWriter {
     pub(crate) node: NodeName,
     pub(crate) lineage: Option<pb::Lineage>,
     pub(crate) details: DetailLog,
-    /// Whether the cluster version allows the shard's first split position.
-    pub(crate) may_split: bool,
     pub(crate) splitter: PositionSplitter,
     pub(crate) log_ends: Option<SharedLogEnds>,
     pub(crate) provenance: WriterProvenance,
@@ -121,8 +119,7 @@ impl PositionWriter {
             ..header(entry, &self.task, &self.node, as_of)
         };
         let position = entry.position.by_route();
-        let is_split = !self.details.parts.is_empty()
-            || (self.may_split && position.is_large(entry.topics.len()));
+        let is_split = !self.details.parts.is_empty() || position.is_large(entry.topics.len());
         if is_split {
             self.update_pins(&entry.topics);
             let parts = &mut self.details.parts;

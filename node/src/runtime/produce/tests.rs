@@ -282,7 +282,6 @@ fn sink(mut producer: FakeProducer, telemetry: &ShardTelemetry, spare: &SparePro
         node: "node-1".parse().unwrap(),
         lineage: None,
         details: Default::default(),
-        may_split: false,
         splitter: Default::default(),
         log_ends: None,
         provenance: Default::default(),

@@ -89,7 +89,6 @@ fn source(at: &DocumentCursor<'_>, source: &mut PostgresSource) {
             "set atLimit: alert, or set source.slot.mode: managed",
         );
     } else if source.wal_budget.at_limit == AtLimit::DropSlot && source.wal_budget.limit.0 == 0 {
-        // Reject a zero limit, because release 0.1.0 would drop the slot at once after a rollback.
         at.key("walBudget").error(
             "atLimit: drop_slot requires a limit above zero",
             "set `limit`, or set atLimit: alert",

@@ -15,7 +15,7 @@ fn parse(keys: &str) -> Result<ConnectionDocument, String> {
 }
 
 #[test]
-fn secrets_of_token_sources_are_redacted_and_need_cluster_version_3() {
+fn secrets_of_token_sources_are_redacted() {
     let sources = [
         format!("oauth: {{tokenUrl: 'https://id/t', {CLIENT}, ca: /ca, caPassword: {{value: swordfish}}}}"),
         "oauth: {token: {value: swordfish}}".to_owned(),
@@ -26,7 +26,6 @@ fn secrets_of_token_sources_are_redacted_and_need_cluster_version_3() {
         for keys in [format!("password: {{{source}}}"), format!("mechanism: {mechanism}, {source}")]
         {
             let connection = parse(&keys).unwrap().connection;
-            assert_eq!(connection.newest_feature().unwrap().version, 3);
             let shown = ExplainedDocument::new(&connection.redacted()).yaml().unwrap();
             assert!(shown.contains("***") && !shown.contains("swordfish"), "{shown}");
         }

@@ -103,20 +103,18 @@ fn stored_json_is_unchanged_unless_hostname_verification_is_skipped() {
 }
 
 #[test]
-fn snapshot_and_health_keys_are_stored_and_gated_only_if_set() {
+fn snapshot_and_health_keys_are_stored_only_if_set() {
     let alerts = |when| format!("alerts: [{{name: a, when: {{{when}}}, to: [ops]}}]");
-    for (lines, expected) in [
-        (format!("snapshot: {{mode: never, marker: auto}}\n{}", alerts("phase: Failed")), None),
-        ("snapshot: {mode: initial}".to_owned(), Some(Feature::SNAPSHOTS)),
-        ("snapshot: {rowsPerSecond: 1}".to_owned(), Some(Feature::SNAPSHOTS)),
-        ("snapshot: {marker: init}".to_owned(), Some(Feature::SNAPSHOTS)),
-        (alerts("health: degraded"), Some(Feature::HEALTH_ALERTS)),
+    for (lines, is_set) in [
+        (format!("snapshot: {{mode: never, marker: auto}}\n{}", alerts("phase: Failed")), false),
+        ("snapshot: {mode: initial}".to_owned(), true),
+        ("snapshot: {rowsPerSecond: 1}".to_owned(), true),
+        ("snapshot: {marker: init}".to_owned(), true),
+        (alerts("health: degraded"), true),
     ] {
-        let spec = parse_task(&format!("{PLAIN}{lines}"));
-        assert_eq!(spec.newest_feature(), expected, "{lines}");
-        let stored = json!(spec).to_string();
-        let has_new_key = stored.contains("\"snapshot\"") || stored.contains("\"health\"");
-        assert_eq!(has_new_key, expected.is_some(), "{stored}");
+        let stored = json!(parse_task(&format!("{PLAIN}{lines}"))).to_string();
+        let has_key = stored.contains("\"snapshot\"") || stored.contains("\"health\"");
+        assert_eq!(has_key, is_set, "{stored}");
     }
 }
 

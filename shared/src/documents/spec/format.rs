@@ -159,35 +159,6 @@ impl DebeziumOptions {
         self.debezium_version
             .is_some_and(|version| (version.major, version.minor) >= (major, minor))
     }
-
-    /// Returns the options that release 0.2.0 has.
-    #[must_use]
-    pub fn basic(&self) -> Self {
-        let Self {
-            decimal,
-            time,
-            interval,
-            binary,
-            hstore,
-            unknown_types,
-            tombstones,
-            schemas,
-            ..
-        } = *self;
-        let topic_prefix = self.topic_prefix.clone();
-        Self {
-            decimal,
-            time,
-            interval,
-            binary,
-            hstore,
-            unknown_types,
-            tombstones,
-            schemas,
-            topic_prefix,
-            ..Self::default()
-        }
-    }
 }
 
 impl Default for DebeziumOptions {

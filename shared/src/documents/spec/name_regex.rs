@@ -23,7 +23,7 @@ use crate::documents::topic_name::MAX_LENGTH;
 
 /// Limits the memory of each automaton of a compiled expression.
 const COMPILED_BYTES_MAX: usize = 4 << 20;
-/// Limits the time of one match. Stored tasks rely on this value, which release 0.3.0 has too.
+/// Limits the time of one match. Stored tasks rely on this value.
 const BACKTRACKS_MAX: usize = 1_000_000;
 /// Errors quote this many characters of an expression.
 const QUOTED_MAX: usize = 200;
@@ -136,12 +136,6 @@ impl NameRegex {
             Ok(number) => number <= count,
             Err(_) => syntax.named_groups.contains_key(group),
         })
-    }
-
-    /// Whether the expression needs more than RE2 syntax, which is all that release 0.2.0 reads.
-    #[must_use]
-    pub fn is_extended(&self) -> bool {
-        ParserBuilder::new().unicode(false).utf8(false).build().parse(&self.text).is_err()
     }
 
     /// Returns the expression as it was written.

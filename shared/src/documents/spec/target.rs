@@ -112,7 +112,6 @@ pub struct KafkaSecurity {
     pub key_password: Option<SecretRef>,
     /// Accepts a broker certificate for any host name, provided that `ca` signed it. Requires
     /// cluster version 2.
-    // Omitted from stored JSON when false, because release 0.1.0 rejects unknown fields.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_hostname_verification: bool,
 }

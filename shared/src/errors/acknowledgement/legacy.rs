@@ -1,63 +1,28 @@
-//! The error texts by which releases 0.1.0 and 0.2.0 recognize an acknowledged problem.
+//! The error texts that releases 0.1.0 and 0.2.0 stored for an acknowledged problem.
 //!
-//! Their nodes compare these texts, and clusters below version 3 store nothing else. Do not change
-//! a character of them, and do not share code with the messages that users see.
+//! Do not change a character of them, and do not share code with the messages that users see.
 
 use super::{
     Acknowledgement, ChangedEntries, EntryChange, EntryKind, ProposedKey, PublicationGap,
     RestoreConflict,
 };
-use crate::Fault;
 
 impl Acknowledgement {
-    /// Returns the error text that makes a node of an earlier release accept the problem.
-    #[must_use]
-    pub fn legacy_text(&self) -> String {
-        match self.legacy_error() {
-            (Some(object), message) => format!("{object}: {message}"),
-            (None, message) => message,
-        }
-    }
-
+    /// Whether `text` is the stored error of this problem.
     pub(super) fn matches_legacy_text(&self, text: &str) -> bool {
         match self {
+            Self::ErrorText(own) => text == own,
             // Match only the proposed key. The rest of the error text names one change, but the
             // accepted key applies to all affected changes.
             Self::ProposedKey(key) => text.contains(&proposal(key)),
-            _ => text == self.legacy_text(),
-        }
-    }
-
-    /// Returns the error's object, if it identifies the problem, and its message.
-    fn legacy_error(&self) -> (Option<String>, String) {
-        match self {
-            Self::ErrorText(text) => (None, text.clone()),
-            Self::ProposedKey(key) => {
-                let cause = "the table was altered before this change was decoded, so its key is \
-                             not known any more";
-                (None, format!("{cause}; {}", proposal(key)))
-            }
             Self::PublicationGap(gap) => {
-                (Some(format!("publication {}", gap.publication)), gap_message(gap))
+                text == format!("publication {}: {}", gap.publication, gap_message(gap))
             }
-            Self::RestoreConflict { task, restored_at_ms, conflict } => (
-                Some(format!("position records of task {task}")),
-                conflict_message(conflict, *restored_at_ms),
-            ),
+            Self::RestoreConflict { task, restored_at_ms, conflict } => {
+                let message = conflict_message(conflict, *restored_at_ms);
+                text == format!("position records of task {task}: {message}")
+            }
         }
-    }
-}
-
-impl Fault {
-    /// Rewords an error that can be acknowledged, for a cluster that stores only its text.
-    #[must_use]
-    pub fn in_legacy_wording(mut self) -> Self {
-        if let Some(acknowledgement) = &self.acknowledgement {
-            let (object, message) = acknowledgement.legacy_error();
-            self.object = object.unwrap_or(self.object);
-            self.message = message;
-        }
-        self
     }
 }
 
@@ -111,7 +76,6 @@ fn conflict_message(conflict: &RestoreConflict, restore: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::FaultKind;
     use crate::Xid;
 
     /// Problems, each with the error that release 0.2.0 reports for it.
@@ -195,23 +159,12 @@ mod tests {
             let forms = [
                 Acknowledgement::from_json(&accepted.to_json()).unwrap(),
                 Acknowledgement::ErrorText(text.to_owned()),
-                Acknowledgement::ErrorText(accepted.legacy_text()),
             ];
             for form in forms.chunks(1) {
                 for (problem, _) in released_errors() {
                     assert_eq!(problem.is_in(form), problem == accepted, "{form:?}, {problem:?}");
                 }
             }
-        }
-    }
-
-    #[test]
-    fn errors_can_be_reported_in_the_released_wording() {
-        let fault = Fault::new(FaultKind::Encode, "table t at 0/1", "is worded differently");
-        assert_eq!(fault.clone().in_legacy_wording(), fault);
-        for (problem, text) in released_errors() {
-            let reworded = fault.clone().acknowledged_by(problem).in_legacy_wording();
-            assert_eq!(reworded.to_string(), text);
         }
     }
 }

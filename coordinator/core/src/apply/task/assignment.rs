@@ -1,6 +1,5 @@
 //! Applies commands that change a shard's owner or epoch.
 
-use tidewire_shared::version::Feature;
 use tidewire_shared::{Epoch, NodeName, ShardId};
 
 use super::refused;
@@ -10,6 +9,10 @@ use crate::state::task::Task;
 use crate::state::task::action::allowed_actions;
 use crate::state::task::lifecycle::settled_phase;
 use crate::state::task::shard::{Shard, ShardOwner};
+
+/// From this cluster version on, the leader checks a node's capacity before it proposes a move,
+/// because only the leader knows which shards are empty. The replay of an older log checks it here.
+const EMPTY_SHARDS_VERSION: u32 = 6;
 
 /// The highest epoch that a claim may have. No cluster issues this many epochs, so a claim with a
 /// higher epoch was not written by Tidewire.
@@ -100,9 +103,7 @@ pub(crate) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) 
         return Err(CommandRejection::new(RejectionCode::Refused, object, "the node is draining")
             .with_remedy(format!("run `tidewire nodes resume {to}`, or choose another node")));
     }
-    // Once the cluster version allows empty shards, the leader checks the capacity before it
-    // proposes the move, because only the leader knows which shards are empty.
-    let full = !state.allows(Feature::EMPTY_SHARDS) && state.load_of(to) >= node.capacity;
+    let full = state.cluster_version < EMPTY_SHARDS_VERSION && state.load_of(to) >= node.capacity;
 
     let task = state.tasks.get_mut(&id.task).ok_or_else(|| CommandRejection::no_task(&id.task))?;
     if !task.may_run() {

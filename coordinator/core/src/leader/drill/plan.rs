@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::DrillFault;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{NodeName, Remedy};
 
 use super::view::LeaderView;
@@ -55,11 +54,6 @@ pub fn plan(
         DrillVictim::Leader(view.leader.to_owned(), view.instance)
     } else {
         survivors.retain(|candidate| candidate.node != *owner.name());
-        if fault == DrillFault::IsolateNode {
-            survivors.retain(|survivor| {
-                observed.supports(&survivor.node, Some(Feature::ISOLATION_FAILOVER))
-            });
-        }
         place_shards(view, owner, &mut survivors)?;
         DrillVictim::Node(owner.name().clone(), owner.instance())
     };
@@ -158,7 +152,7 @@ fn place_shards(
             continue;
         }
 
-        let feature = state.newest_feature(task.spec());
+        let feature = task.spec().newest_feature();
         let capable =
             survivors.iter().filter(|survivor| observed.supports(&survivor.node, feature));
         let avoid = shard.crashed_on().iter().chain(observed.nodes_missing_resource(task.id()));
@@ -187,19 +181,13 @@ fn observer(
     survivors: &[CandidateNode],
 ) -> Result<NodeName, CommandRejection> {
     let unable: BTreeSet<_> = view.observed.nodes_missing_resource(task.id()).collect();
-    let capable = survivors.iter().filter(|candidate| {
-        view.observed.supports(&candidate.node, Some(Feature::DRILLS))
-            && !unable.contains(&candidate.node)
-    });
-    capable
+    survivors
+        .iter()
+        .filter(|candidate| !unable.contains(&candidate.node))
         .min_by_key(|candidate| candidate.load)
         .map(|candidate| candidate.node.clone())
         .ok_or_else(|| {
-            refused(
-                "cluster",
-                "no surviving node can observe the target",
-                "upgrade or start a node",
-            )
+            refused("cluster", "no surviving node can observe the target", "start a node")
         })
 }
 

@@ -46,7 +46,7 @@ pub(super) fn describe(bottleneck: Bottleneck) -> &'static str {
 
 pub(super) fn remedy(bottleneck: Bottleneck, spec: &TaskSpec) -> Remedy {
     match (bottleneck, spec.as_copy()) {
-        (Bottleneck::Unknown, _) => "look again in a few seconds, or upgrade the node if it runs a release before 0.6.0".into(),
+        (Bottleneck::Unknown, _) => "look again in a few seconds".into(),
         (Bottleneck::Source | Bottleneck::SourceQuota, None) => {
             "check the network to the source, and the CPU and disk use of its walsender; a \
              very large transaction delays all later ones".into()

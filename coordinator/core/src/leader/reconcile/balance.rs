@@ -7,7 +7,6 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use tidewire_shared::version::Feature;
 use tidewire_shared::{NodeName, ShardId, WallTime};
 
 use super::plan::ReconcilePlan;
@@ -27,7 +26,8 @@ const MIN_IMBALANCE: u32 = 2;
 pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     let highest = plan.candidates().iter().map(|candidate| candidate.load).max().unwrap_or(0);
     let is_underloaded = |candidate: &CandidateNode| {
-        has_capacity(plan, candidate) && candidate.load.saturating_add(MIN_IMBALANCE) <= highest
+        candidate.load < candidate.capacity
+            && candidate.load.saturating_add(MIN_IMBALANCE) <= highest
     };
     if !plan.candidates().iter().any(is_underloaded) || !is_stable(plan) {
         return;
@@ -49,14 +49,6 @@ pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     if let Some((shard, node)) = moved {
         plan.propose(CommandKind::MoveShard { shard, node });
     }
-}
-
-fn has_capacity(plan: &ReconcilePlan<'_>, candidate: &CandidateNode) -> bool {
-    // Until the upgrade is finalized, shards without partitions also count against a node's
-    // capacity, and a move to a full node is refused.
-    candidate.load < candidate.capacity
-        && (plan.state.allows(Feature::EMPTY_SHARDS)
-            || plan.load_of(&candidate.node) < candidate.capacity)
 }
 
 /// Whether the node's session is too recent for the node to take part in rebalancing.

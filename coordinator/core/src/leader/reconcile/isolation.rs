@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidewire_shared::version::Feature;
 use tidewire_shared::{NodeName, ShardId};
 
 use super::plan::ReconcilePlan;
@@ -77,7 +76,7 @@ pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
 fn stalled_routes<'r>(plan: &ReconcilePlan<'r>) -> BTreeMap<RouteId, Vec<Stalled<'r>>> {
     let mut routes = BTreeMap::<_, Vec<_>>::new();
     for (owner, stalls) in
-        plan.observed.routes.stalls.iter().filter(|(node, _)| can_probe(plan, node))
+        plan.observed.routes.stalls.iter().filter(|(node, _)| is_live(plan, node))
     {
         for (id, since) in stalls {
             if plan.now.monotonic.since(*since) >= STALL_THRESHOLD
@@ -93,9 +92,8 @@ fn stalled_routes<'r>(plan: &ReconcilePlan<'r>) -> BTreeMap<RouteId, Vec<Stalled
     routes
 }
 
-fn can_probe(plan: &ReconcilePlan<'_>, node: &NodeName) -> bool {
+fn is_live(plan: &ReconcilePlan<'_>, node: &NodeName) -> bool {
     plan.liveness(node) == NodeLiveness::Live
-        && plan.observed.supports(node, Some(Feature::ISOLATION_FAILOVER))
 }
 
 fn owners<'r>(stalled: &[Stalled<'r>]) -> BTreeSet<&'r NodeName> {
@@ -156,7 +154,7 @@ fn next_round(
     let is_confirmation = !witnesses.is_empty();
     let task = if is_confirmation { previous.or(in_turn) } else { in_turn.or(previous) }?;
 
-    let is_capable = |node: &&NodeName| can_probe(plan, node) && plan.supports(node, task.spec());
+    let is_capable = |node: &&NodeName| is_live(plan, node) && plan.supports(node, task.spec());
     let spare = plan.candidates().iter().filter(|candidate| candidate.load < candidate.capacity);
     let spare: Vec<_> = spare.map(|candidate| &candidate.node).filter(is_capable).collect();
     // Probe an owner only if another node has the capacity to take its shards.

@@ -132,7 +132,7 @@ impl<'r> ReconcilePlan<'r> {
 
     /// Returns whether a node is known to support everything that a spec uses.
     pub(super) fn supports(&self, node: &NodeName, spec: &TaskSpec) -> bool {
-        self.observed.supports(node, self.state.newest_feature(spec))
+        self.observed.supports(node, spec.newest_feature())
     }
 
     /// Returns whether a node currently accepts shards with this spec.
@@ -164,7 +164,7 @@ impl<'r> ReconcilePlan<'r> {
     pub(super) fn choose_node(&self, id: &ShardId, shard: &Shard) -> Option<CandidateNode> {
         let task = self.state.task(&id.task)?;
         let spec = task.spec();
-        let feature = self.state.newest_feature(spec);
+        let feature = spec.newest_feature();
         let mut busy = BTreeSet::new();
         if self.observed.must_start_alone(id) {
             busy = self.observed.busy_nodes(self.state, id, self.now.monotonic);

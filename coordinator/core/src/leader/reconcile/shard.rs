@@ -17,7 +17,6 @@
 use std::sync::Arc;
 
 use tidewire_shared::documents::spec::Delivery;
-use tidewire_shared::version::Feature;
 use tidewire_shared::{Fault, FaultKind, ShardId, TaskSpec};
 
 use super::plan::ReconcilePlan;
@@ -202,7 +201,7 @@ impl OwnedShard<'_> {
         let epoch = self.shard.epoch();
         let node = self.owner.node.clone();
         plan.propose(match fault.acknowledgement.take() {
-            Some(acknowledgement) if plan.state.allows(Feature::ACKNOWLEDGEMENTS) => {
+            Some(acknowledgement) => {
                 let acknowledgement = *acknowledgement;
                 CommandKind::TaskAwaitsAcknowledgement {
                     shard,
@@ -213,7 +212,7 @@ impl OwnedShard<'_> {
                     acknowledgement,
                 }
             }
-            _ => CommandKind::TaskFailed { shard, epoch, node, fault, last_node },
+            None => CommandKind::TaskFailed { shard, epoch, node, fault, last_node },
         });
     }
 

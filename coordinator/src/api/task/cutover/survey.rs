@@ -159,9 +159,6 @@ fn without_sync(task: &Task) -> Option<Fault> {
 fn explain(error: WorkError) -> Fault {
     let (cause, remedy) = match error {
         WorkError::Failed(fault) => return *fault,
-        WorkError::Unsupported(_) => {
-            ("all connected nodes run a release before 0.7.0".to_owned(), "upgrade a node")
-        }
         WorkError::NoNode => (error.to_string(), "start a node"),
         _ => (error.to_string(), "try again"),
     };

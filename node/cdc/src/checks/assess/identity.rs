@@ -246,7 +246,7 @@ fn published_generated_columns(
         return list;
     }
 
-    // The publications of an earlier release lack the option until the upgrade is finalized.
+    // A publication that was created before release 0.7.0 lacks the option until its task starts.
     if assessor.publications.iter().any(|publication| !publication.generated_columns) {
         return Vec::new();
     }
