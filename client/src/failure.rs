@@ -54,8 +54,6 @@ pub enum AdminErrorCode {
     UnknownOutcome,
     /// The coordinator has reached its connection limit.
     TooManyConnections,
-    /// The coordinator's release does not have the method.
-    Unimplemented,
     /// The token is missing or invalid.
     Unauthenticated,
     /// The caller has sent too many invalid tokens.

@@ -85,17 +85,9 @@ pub async fn undelivered_changes(client: &AdminClient, name: &str) -> Option<Str
     Some(format!("releasing the slot discards {changes}"))
 }
 
-/// Returns a task's totals. A leader of release 0.1.0 has only the counters of the current owners.
+/// Returns a task's totals.
 pub fn totals(task: &pb::Task) -> Counters {
-    let parts = match task.totals {
-        Some(totals) => vec![totals],
-        None => reports(task).filter_map(|report| report.counters).collect(),
-    };
-    let mut sum = Counters::default();
-    for part in parts {
-        sum += part.try_into().unwrap_or_default();
-    }
-    sum
+    task.totals.unwrap_or_default().try_into().unwrap_or_default()
 }
 
 /// Whether all data that the source had at the last poll is durable at the target.

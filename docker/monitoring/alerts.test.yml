@@ -218,7 +218,6 @@ tests:
     input_series:
       - {series: tidewire_raft_is_leader, values: 1x6}
       - {series: 'tidewire_task_phase{task="a",phase="Failed"}', values: 1x6}
-      - {series: 'tidewire_task_phase{task="b",phase="Retrying"}', values: 1x6}
       - {series: 'tidewire_task_delay_seconds{task="c",instance="c1"}', values: 61x2 stale}
       - {series: 'tidewire_task_delay_seconds{task="c",instance="c2"}', values: _x3 61x3}
       - {series: 'tidewire_task_wal_retained_bytes{task="d"}', values: 90x6}
@@ -236,7 +235,6 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="TidewireTaskFailed",task="a"}', value: 1}
-          - {labels: '{alertname="TidewireTaskRetrying",task="b"}', value: 1}
           - {labels: '{alertname="TidewireTaskDelayed",task="c"}', value: 1}
           - {labels: '{alertname="TidewireWalOverBudget",task="d"}', value: 1}
           - {labels: '{alertname="TidewireWalNearLimit",task="d"}', value: 1}

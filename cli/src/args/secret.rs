@@ -52,7 +52,6 @@ pub(crate) struct AllowListArgs {
     /// configuration file. Default: none with TLS or --allow-env, otherwise all.
     #[arg(
         long = "allow-file",
-        alias = "allow-files",
         value_delimiter = ',',
         value_name = "PATH,…",
         env = "TIDEWIRE_ALLOW_FILES"

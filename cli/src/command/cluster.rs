@@ -1,6 +1,6 @@
 //! Implements `tidewire cluster`.
 
-use tidewire_client::{Admin, AdminClient, AdminErrorCode, CommandError, request_id};
+use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 
 use super::{backup, membership, setup};
@@ -23,15 +23,7 @@ pub(super) async fn run(command: ClusterCommand, common: &CommonArgs) -> Result<
 
 async fn finalize_upgrade(client: &AdminClient, format: OutputFormat) -> Result<(), CommandError> {
     let request = pb::FinalizeUpgradeRequest { request_id: request_id() };
-    let response = match client.call("cluster", request, Admin::finalize_upgrade).await {
-        Err(failure) if failure.has_code(AdminErrorCode::Unimplemented) => {
-            let reason = "the leader or the contacted coordinator runs release 0.1.0";
-            return Err(
-                CommandError::refused("cluster", reason).remedy("upgrade all coordinators first")
-            );
-        }
-        response => response?,
-    };
+    let response = client.call("cluster", request, Admin::finalize_upgrade).await?;
     let version = response.cluster_version;
     let raised = response.raised;
     let view = serde_json::json!({"clusterVersion": version, "raised": raised});

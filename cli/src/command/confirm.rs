@@ -111,7 +111,7 @@ async fn revealed_by(
         None if change::is_unstarted(&task) => None,
         None => match report.items.iter().find(|item| item.blocks()) {
             Some(failed) => unknown(&failed.fault().to_string()),
-            None => unknown("the node that ran the precheck has an earlier release"),
+            None => unknown("the node that ran the precheck runs release 0.7.0"),
         },
     })
 }

@@ -56,7 +56,7 @@ pub(super) fn node(args: &NodeArgs) -> Result<(), CommandError> {
 }
 
 /// Converts the error that stopped a server. `Fenced` means that the server was removed or revoked.
-/// The exit code for that is 2 by default, as in release 0.2.0, and [`ExitStatus::Removed`] with
+/// The exit code for that is 2 by default, and [`ExitStatus::Removed`] with
 /// `distinct_removal_code`.
 fn exit_failure(fault: Fault, args: &ProcessArgs) -> CommandError {
     if fault.kind != FaultKind::Fenced {

@@ -1,7 +1,6 @@
 //! Waits until a task reaches a phase, catches up with its source, or finishes its snapshots or
 //! a precheck.
 
-mod polling;
 mod progress;
 
 use std::time::{Duration, Instant};
@@ -9,12 +8,12 @@ use std::time::{Duration, Instant};
 use tidewire_client::node::is_absent;
 use tidewire_client::status::ParsedTask;
 use tidewire_client::task::tables;
-use tidewire_client::wait::{POLL_INTERVAL, TaskWait, WaitCondition};
-use tidewire_client::{Admin, AdminClient, AdminErrorCode, CommandError, ErrorCause, ExitStatus};
+use tidewire_client::{Admin, AdminClient, CommandError, ErrorCause, ExitStatus};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::{Fault, Phase, Remedy, TaskName};
+use tidewire_shared::status::wait::inactivity;
+use tidewire_shared::{Fault, Phase, Remedy, TaskName, WaitCondition};
 
 use self::progress::WaitDisplay;
 use crate::output::precheck::precheck_remedy;
@@ -22,6 +21,9 @@ use crate::output::{OutputFormat, warn};
 
 /// Default of `--timeout` for waits.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The time between two readings of a task while its precheck runs.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long to wait for the precheck of a start. It takes up to 45 s for source and target, and up
 /// to 60 s to search for an earlier position.
@@ -44,15 +46,8 @@ pub(super) async fn until(
     let client = &client.with_default_timeout(WAIT_TIMEOUT);
     let request =
         pb::WaitTaskRequest { name: name.to_string(), condition: condition.as_str().to_owned() };
-    let mut observe = observer(condition, format);
-    let last =
-        match client.follow(&format!("task {name}"), request, Admin::wait_task, &mut observe).await
-        {
-            Err(failure) if failure.has_code(AdminErrorCode::Unimplemented) => {
-                Box::pin(polling::until(client, name, condition, observe)).await?
-            }
-            last => last?,
-        };
+    let observe = observer(condition, format);
+    let last = client.follow(&format!("task {name}"), request, Admin::wait_task, observe).await?;
 
     let aim = match condition {
         WaitCondition::Phase(_) | WaitCondition::CaughtUp | WaitCondition::Drained => {
@@ -206,7 +201,13 @@ fn print_warnings(task: &pb::Task, format: OutputFormat) -> Result<(), CommandEr
 
 /// Checks that the task is running, or will be without the user's help.
 pub(super) fn check_active(task: &pb::Task) -> Result<(), CommandError> {
-    terminal_failure(task)?.map_or_else(|| TaskWait::new(WaitCondition::CaughtUp).check(task), Err)
+    if let Some(failure) = terminal_failure(task)? {
+        return Err(failure);
+    }
+    match inactivity(&task.name, task.phase(), task.desired()) {
+        Some(fault) => Err(CommandError::refused(fault.object, fault.message).remedy(fault.remedy)),
+        None => Ok(()),
+    }
 }
 
 /// Returns an error if the task has failed, failed its precheck or been terminated.

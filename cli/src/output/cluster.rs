@@ -19,9 +19,8 @@ pub(crate) struct ClusterView {
     leader: Option<String>,
     term: u64,
     committed_index: u64,
-    /// Null, like the other version keys, if release 0.1.0 answered.
-    cluster_version: Option<u32>,
-    finalization_pending: Option<bool>,
+    cluster_version: u32,
+    finalization_pending: bool,
     pub(crate) members: Vec<MemberView>,
     nodes: Vec<NodeView>,
     tasks: BTreeMap<String, u32>,
@@ -112,6 +111,7 @@ impl From<pb::Node> for NodeView {
 
 impl From<pb::ClusterStatusResponse> for ClusterView {
     fn from(status: pb::ClusterStatusResponse) -> Self {
+        let cluster_version = status.cluster_version();
         let mut members: Vec<_> = status.members.into_iter().map(MemberView::from).collect();
         members.sort_by(|one, other| one.id.cmp(&other.id));
         Self {
@@ -119,10 +119,10 @@ impl From<pb::ClusterStatusResponse> for ClusterView {
             leader: (!status.leader.is_empty()).then_some(status.leader),
             term: status.term,
             committed_index: status.committed_index,
-            cluster_version: status.cluster_version,
-            finalization_pending: status.cluster_version.map(|version| {
-                members.iter().any(|member| member.supported_version > Some(version))
-            }),
+            cluster_version,
+            finalization_pending: members
+                .iter()
+                .any(|member| member.supported_version > Some(cluster_version)),
             warnings: [security_warnings(&members), status.certificate_warnings].concat(),
             members,
             nodes: status.nodes.into_iter().map(Into::into).collect(),
@@ -167,19 +167,18 @@ pub(crate) fn cluster_table(view: &ClusterView, wide: bool) -> String {
     let tasks: Vec<_> =
         view.tasks.iter().map(|(phase, count)| format!("{count} {phase}")).collect();
     let tasks = if tasks.is_empty() { "none".to_owned() } else { tasks.join(", ") };
-    let upgrade = match view.finalization_pending {
-        Some(true) => {
-            "\nupgrade not finalized: run `tidewire cluster finalize-upgrade` after all \
-             coordinators are upgraded"
-        }
-        _ => "",
+    let upgrade = if view.finalization_pending {
+        "\nupgrade not finalized: run `tidewire cluster finalize-upgrade` after all coordinators \
+         are upgraded"
+    } else {
+        ""
     };
     format!(
         "cluster {}, leader {}, term {}, version {}\n\n{}\n\n{}\n\ntasks: {tasks}{upgrade}{}",
         view.cluster_id,
         view.leader.as_deref().unwrap_or("unknown"),
         view.term,
-        version(view.cluster_version),
+        view.cluster_version,
         member_table(&view.members),
         node_table(&view.nodes, wide),
         warnings.concat(),

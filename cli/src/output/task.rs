@@ -12,7 +12,7 @@ use tidewire_proto::task::v1 as wire;
 use tidewire_shared::documents::spec::{WalBudget, WalState};
 use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{
-    Counters, Fault, Health, Phase, SourceFailover, Survival, TaskSpec, TopicProblem,
+    Counters, Fault, Health, Phase, SourceFailover, TaskSpec, TopicProblem,
 };
 
 mod position;
@@ -63,8 +63,7 @@ pub(crate) struct TaskView {
     shards: Vec<ShardView>,
     records: u64,
     bytes: u64,
-    /// Null if release 0.1.0 answered.
-    failovers: Option<u64>,
+    failovers: u64,
     counters: CountersView,
     wal_retained_bytes: u64,
     wal: WalView,
@@ -78,8 +77,7 @@ pub(crate) struct TaskView {
     /// In a list of tasks, only the first problem.
     #[serde(serialize_with = "problems::serialize")]
     problems: TaskProblems,
-    /// Null if a release before 0.6.0 answered.
-    problem_count: Option<u32>,
+    problem_count: u32,
     precheck: Option<PrecheckView>,
     /// Null unless a new revision is being prechecked or was rejected.
     modification: Option<ModificationView>,
@@ -249,7 +247,7 @@ impl TryFrom<pb::Task> for TaskView {
             wal: WalView::new(&budget, retained, task.wal_stale),
             table_warnings: task.table_warnings,
             problems: TaskProblems::of(&task)?,
-            problem_count: task.problem_count,
+            problem_count: task.problem_count(),
             predicted_failover_ms: reports(&task)
                 .map(|report| report.predicted_failover_ms)
                 .max()
@@ -257,7 +255,7 @@ impl TryFrom<pb::Task> for TaskView {
             source_failover: (!is_copy).then(|| source_failover(&task).unwrap_or_default()),
             records: totals.records,
             bytes: totals.bytes,
-            failovers: task.failovers,
+            failovers: task.failovers(),
             counters: totals.into(),
             shards: task
                 .shards
@@ -274,8 +272,7 @@ impl TryFrom<pb::Task> for TaskView {
             kind: task.kind,
             display_name: task.display_name,
             phase: task.phase,
-            // Release 0.1.0 reports no health.
-            health: if task.health.is_empty() { Health::Unknown.to_string() } else { task.health },
+            health: task.health,
             desired: task.desired,
             revision: task.revision,
             modification,
@@ -305,7 +302,7 @@ impl ShardView {
     fn new(task: &pb::Task, shard: &pb::Shard) -> Result<Self, ConvertError> {
         let report = shard.report.as_ref();
         let shard_phase = report.map(wire::ShardReport::phase);
-        let counters = shard.totals.or_else(|| report?.counters).unwrap_or_default();
+        let counters = shard.totals.unwrap_or_default();
         Ok(Self {
             id: format!("{}/{}", task.name, shard.index),
             node: (!shard.node.is_empty()).then(|| shard.node.clone()),
@@ -409,7 +406,7 @@ pub(crate) fn task_details(task: &TaskView, wide: bool) -> String {
         paragraphs.push(format!("data path: {}", joined(paths)));
     }
     if let Some(failover) = task.current_failover()
-        && !task.has_unlisted_problems(failover)
+        && !failover.has_unlisted_problems()
     {
         paragraphs.push(failover_line(failover));
     }
@@ -426,7 +423,7 @@ fn task_overview(task: &TaskView, wide: bool) -> String {
         text.push_str("\n\ncatch-up: reading the backlog by SQL from a temporary copy of the slot");
     }
     if let Some(failover) = task.current_failover()
-        && task.has_unlisted_problems(failover)
+        && failover.has_unlisted_problems()
     {
         text.push_str(&format!("\n\n{}", failover_line(failover)));
         for Fault { object, message, remedy, .. } in &failover.problems {
@@ -444,12 +441,9 @@ fn task_overview(task: &TaskView, wide: bool) -> String {
         });
     }
 
-    // The failed items are among the problems, unless a leader before 0.6.0 answered.
+    // The failed items are among the problems, so only wide output has the precheck.
     let refused = task.modification.as_ref().and_then(|modification| modification.refused.as_ref());
-    let has_failed = refused.is_some() || task.is(Phase::PrecheckFailed);
-    if (wide || (has_failed && task.problem_count.is_none()))
-        && let Some(precheck) = refused.or(task.precheck.as_ref())
-    {
+    if wide && let Some(precheck) = refused.or(task.precheck.as_ref()) {
         text.push_str(&format!("\n\n{}", precheck_table(precheck, wide)));
     }
     text
@@ -517,13 +511,6 @@ impl TaskView {
     /// Returns whether the task would survive a failover of its source, while it synchronizes.
     fn current_failover(&self) -> Option<&SourceFailover> {
         if self.is(Phase::Synchronizing) { self.source_failover.as_ref() } else { None }
-    }
-
-    /// Whether `failover` has problems that the task's list lacks. That list has only the reasons
-    /// for `no`, and a leader before 0.6.0 sends no list.
-    fn has_unlisted_problems(&self, failover: &SourceFailover) -> bool {
-        let are_listed = self.problem_count.is_some() && failover.survives == Survival::No;
-        !failover.problems.is_empty() && !are_listed
     }
 
     /// Returns the durable LSN of a CDC task, or the total lag of a copy task.

@@ -11,9 +11,10 @@ use tidewire_proto::admin::v1::{self as pb, ErrorDetail};
 use tidewire_proto::convert::status;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::TaskSpec;
+use tidewire_shared::status::wait::inactivity;
 use tonic::body::Body;
-use tonic::codegen::{BoxFuture, Service, http};
-use tonic::server::{Grpc, UnaryService};
+use tonic::codegen::{BoxFuture, Service, http, tokio_stream};
+use tonic::server::{Grpc, ServerStreamingService, UnaryService};
 use tonic::transport::server::{Server, TcpIncoming};
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
@@ -64,6 +65,11 @@ impl Coordinator {
         std::mem::take(&mut self.authorizations.lock().expect("not poisoned"))
     }
 
+    /// Returns how often a task's status was requested.
+    pub(crate) fn polls(&self) -> usize {
+        self.count("GetTask") + self.count("WaitTask")
+    }
+
     fn count(&self, rpc: &str) -> usize {
         self.calls().iter().filter(|call| *call == rpc).count()
     }
@@ -89,7 +95,20 @@ impl<M, R> UnaryService<M> for Handler<M, R> {
     }
 }
 
-/// Other RPCs are answered with `Unimplemented`, as an older release would.
+/// Sends one update for each call. The client calls again if that update is not the last.
+struct WaitHandler(Coordinator);
+
+impl ServerStreamingService<pb::WaitTaskRequest> for WaitHandler {
+    type Response = pb::WaitTaskResponse;
+    type ResponseStream = tokio_stream::Once<RpcResult<pb::WaitTaskResponse>>;
+    type Future = Ready<RpcResult<Response<Self::ResponseStream>>>;
+
+    fn call(&mut self, request: Request<pb::WaitTaskRequest>) -> Self::Future {
+        ready(Ok(Response::new(tokio_stream::once(self.0.wait_task(request.into_inner())))))
+    }
+}
+
+/// Other RPCs are answered with `Unimplemented`.
 impl Service<http::Request<Body>> for Coordinator {
     type Response = http::Response<Body>;
     type Error = Infallible;
@@ -113,7 +132,6 @@ impl Service<http::Request<Body>> for Coordinator {
             "DeleteTask" => self.reply(request, Self::delete_task),
             "DrainNode" => self.reply(request, Self::drain_node),
             "GetTask" => self.reply(request, Self::get_task),
-            "GetSourceEnd" => self.reply(request, |_, ()| Ok(())),
             "ListAlerts" => self.reply(request, Self::list_alerts),
             "ListNodes" => self.reply(request, Self::list_nodes),
             "ListSecrets" => self.reply(request, Self::list_secrets),
@@ -128,6 +146,11 @@ impl Service<http::Request<Body>> for Coordinator {
             "StartTask" => self.reply(request, Self::start_task),
             "TerminateTask" => self.reply(request, Self::terminate_task),
             "TestChannel" => self.reply(request, Self::test_channel),
+            "WaitTask" => {
+                let handler = WaitHandler(self.clone());
+                let mut grpc = Grpc::new(ProstCodec::default());
+                Box::pin(async move { Ok(grpc.server_streaming(handler, request).await) })
+            }
             "ApplyChannel" => self.reply(request, |_, ()| {
                 Ok(pb::ApplyChannelResponse { channel: None, outcome: "created".into() })
             }),
@@ -362,8 +385,8 @@ impl Coordinator {
                 ..task("broken", "Failed")
             },
             "resting" => pb::Task { desired: "paused".into(), ..task("resting", "Paused") },
-            "loading" => loading(self.count("GetTask")),
-            "slow" => match self.count("GetTask") {
+            "loading" => loading(self.polls()),
+            "slow" => match self.polls() {
                 1 | 2 => task("slow", "Initializing"),
                 _ => task("slow", "Synchronizing"),
             },
@@ -379,6 +402,20 @@ impl Coordinator {
             }
         };
         Ok(pb::TaskResponse { task: Some(found) })
+    }
+
+    fn wait_task(&self, request: pb::WaitTaskRequest) -> RpcResult<pb::WaitTaskResponse> {
+        let task = self.get_task(pb::GetTaskRequest { name: request.name })?.task.expect("a task");
+        if let Some(fault) = inactivity(&task.name, task.phase(), task.desired()) {
+            let (code, remedy) = (Code::FailedPrecondition, fault.remedy.text());
+            return refusal(code, "refused", &fault.object, &fault.message, remedy);
+        }
+        let done = match (task.name.as_str(), request.condition.as_str()) {
+            ("loading", "snapshots-done") => self.polls() >= 4,
+            ("loading", "caught-up") => self.polls() >= 5,
+            (_, phase) => task.phase == phase,
+        };
+        Ok(pb::WaitTaskResponse { task: Some(task), done, ..Default::default() })
     }
 
     fn list_tasks(&self, _: pb::ListTasksRequest) -> RpcResult<pb::ListTasksResponse> {

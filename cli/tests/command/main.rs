@@ -89,7 +89,7 @@ fn fails_over_to_next_coordinator() {
 fn errors_map_to_exit_codes() {
     let endpoint = format!("http://{}", coordinator::serve());
     let cases: [(&[&str], i32, &str); 11] = [
-        (&["cluster", "finalize-upgrade"], 4, "runs release 0.1.0"),
+        (&["cluster", "finalize-upgrade"], 1, "run the same version of tidewire"),
         (
             &["task", "get", "nope"],
             3,

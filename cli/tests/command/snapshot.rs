@@ -10,7 +10,7 @@ fn run(line: &str) -> (Output, usize) {
     let mock = Coordinator::default();
     let line = format!("{line} --endpoint http://{}", mock.clone().serve());
     let output = tidewire(&line.split(' ').collect::<Vec<_>>());
-    (output, mock.calls().iter().filter(|call| *call == "GetTask").count())
+    (output, mock.polls())
 }
 
 #[test]

@@ -12,7 +12,7 @@ use tidewire_tls::handshake_fault;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::AdminClient;
 use crate::{CommandError, ExitStatus};
@@ -132,10 +132,8 @@ impl AdminClient {
     }
 }
 
-/// Whether the error came from a live coordinator: one that is starting, refuses this client, or
-/// runs release 0.1.0.
+/// Whether the error came from a live coordinator: one that is starting or refuses this client.
 fn is_running(status: &Status) -> bool {
     detail_of(status).is_some()
         || handshake_fault(status).is_some()
-        || status.code() == Code::Unimplemented
 }

@@ -16,10 +16,6 @@ use crate::node::{DocumentNode, NodeData};
 use crate::problem::TextPosition;
 use crate::{DocumentProblem, DocumentProblems, yaml};
 
-/// The maximum number of YAML comments before which a missing space is inserted. The text is parsed
-/// again after each insertion.
-const MAX_REPAIRS: usize = 64;
-
 /// A mapping of settings. Keys are addressed by dotted paths, such as `tls.ca`.
 pub struct SettingsMapping {
     root: DocumentNode,
@@ -44,8 +40,8 @@ impl SettingsMapping {
     /// The text is malformed, exceeds the limits of a document, is not one mapping, or has
     /// conflicting values for a security setting.
     pub fn parse(text: &str) -> Result<Self, DocumentProblems> {
-        let mut text = text.trim_start_matches('\u{feff}').to_owned();
-        let mut documents = parse_leniently(&mut text)?;
+        let text = text.trim_start_matches('\u{feff}').to_owned();
+        let mut documents = documents_with(&text, DuplicateKeyPolicy::LastWins)?;
         // The text is otherwise valid, so parsing it strictly can fail only for a repeated key.
         let repeated = documents_with(&text, DuplicateKeyPolicy::Error).err().map(|problem| {
             let remedy = "keep only the intended one; the last one applies";
@@ -126,23 +122,6 @@ impl std::fmt::Debug for SettingsMapping {
     }
 }
 
-/// Parses YAML, and also accepts two invalid forms that earlier releases accepted: a repeated key,
-/// and a comment directly after a quote or bracket.
-fn parse_leniently(text: &mut String) -> Result<Vec<DocumentNode>, DocumentProblem> {
-    let mut repairs = 0;
-    loop {
-        let problem = match documents_with(text, DuplicateKeyPolicy::LastWins) {
-            Ok(documents) => return Ok(documents),
-            Err(problem) => problem,
-        };
-        match joined_comment(text, &problem) {
-            Some(offset) if repairs < MAX_REPAIRS => text.insert(offset, ' '),
-            _ => return Err(problem),
-        }
-        repairs += 1;
-    }
-}
-
 fn documents_with(
     text: &str,
     duplicates: DuplicateKeyPolicy,
@@ -152,20 +131,6 @@ fn documents_with(
     // `1e999` is a valid name.
     options.non_finite_float_policy = NonFiniteFloatPolicy::PassThrough;
     yaml::documents(text, options)
-}
-
-/// Returns the offset of the problem, if a comment starts there without a space before it.
-fn joined_comment(text: &str, problem: &DocumentProblem) -> Option<usize> {
-    let start: usize =
-        text.split_inclusive('\n').take(zero_based(problem.line)?).map(str::len).sum();
-    let (offset, _) = text.get(start..)?.char_indices().nth(zero_based(problem.column)?)?;
-    let (before, after) = text.split_at(start + offset);
-    (after.starts_with('#') && !before.ends_with(char::is_whitespace)).then_some(before.len())
-}
-
-/// Converts the number of a line or column to an index.
-fn zero_based(number: u64) -> Option<usize> {
-    usize::try_from(number.checked_sub(1)?).ok()
 }
 
 /// Warns of each key that lacks the space after its colon. Between braces, YAML reads `lease:5s` as

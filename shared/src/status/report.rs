@@ -131,6 +131,15 @@ pub struct SourceFailover {
     pub problems: Vec<Fault>,
 }
 
+impl SourceFailover {
+    /// Whether it has problems that the task's own list lacks. That list has only the reasons for
+    /// `no`.
+    #[must_use]
+    pub fn has_unlisted_problems(&self) -> bool {
+        !self.problems.is_empty() && self.survives != Survival::No
+    }
+}
+
 /// The answer of a [`SourceFailover`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "lowercase")]

@@ -32,8 +32,7 @@ pub(super) async fn compare_all(
     for index in changed {
         let Err(failure) = check(client, &entries[index], entries).await else { continue };
         if !matches!(failure.exit, ExitStatus::Refused | ExitStatus::Usage | ExitStatus::NotFound) {
-            // The viewer role may not call CheckDocuments, and a coordinator before release 0.6.0
-            // lacks that RPC.
+            // The viewer role may not call CheckDocuments.
             warn(
                 format,
                 &format!(

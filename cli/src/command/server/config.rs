@@ -57,8 +57,7 @@ fn read_file(file: &Path) -> Result<SettingsMapping, CommandError> {
     let mut settings = input::settings(file)?;
     let Some(dir) = file.parent() else { return Ok(settings) };
     // Look for `secretKeyFile` both beside the configuration file and in the working directory, so
-    // that it is still found after `tls` is added or removed. Release 0.1.0, which has no `tls`
-    // key, resolves the path against the working directory.
+    // that it is still found after `tls` is added or removed.
     let is_beside_file = settings.text("secretKeyFile").is_some_and(|path| {
         match (dir.join(path).exists(), Path::new(path).exists()) {
             (beside, in_working_dir) if beside != in_working_dir => beside,

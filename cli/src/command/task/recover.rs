@@ -3,12 +3,12 @@
 use tidewire_client::status::ParsedTask;
 use tidewire_client::task::undelivered_changes;
 use tidewire_client::wait::WaitCondition;
-use tidewire_client::{Admin, AdminClient, AdminErrorCode, CALL_TIMEOUT, CommandError, request_id};
+use tidewire_client::{Admin, AdminClient, CALL_TIMEOUT, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
 use tidewire_shared::{Phase, Remedy, TaskName, TaskSpec};
 
-use super::{change, object_name, repair};
+use super::{object_name, repair};
 use crate::args::task::RecoverArgs;
 use crate::command::{confirm, wait};
 use crate::output::recovery::RecoveryView;
@@ -109,22 +109,12 @@ async fn catch_up_and_release(
     let request =
         pb::CatchUpAndReleaseSlotRequest { request_id: request_id(), name: name.to_string() };
     let observe = wait::observer(WaitCondition::CaughtUp, format);
-    match client
-        .follow(&object_name(name), request, Admin::catch_up_and_release_slot, observe)
-        .await
-    {
-        // Coordinators before 0.5.0 leave the steps to the client.
-        Err(failure) if failure.has_code(AdminErrorCode::Unimplemented) => {
-            wait::until(client, name, WaitCondition::CaughtUp, format).await?;
-            change::request(client, name, Admin::pause_task).await?;
-            wait::until(client, name, WaitCondition::Phase(Phase::Paused), format).await?;
-            drop_slot(client, name).await
-        }
-        last => wait::outcome(name, last?, "release its slot").map_err(|timeout| {
-            let text = "the task may have paused and released its slot since; repeat the command";
-            timeout.remedy(Remedy::run(text, format!("tidewire task pause {name} --release-slot")))
-        }),
-    }
+    let last =
+        client.follow(&object_name(name), request, Admin::catch_up_and_release_slot, observe).await?;
+    wait::outcome(name, last, "release its slot").map_err(|timeout| {
+        let text = "the task may have paused and released its slot since; repeat the command";
+        timeout.remedy(Remedy::run(text, format!("tidewire task pause {name} --release-slot")))
+    })
 }
 
 async fn drop_slot(client: &AdminClient, name: &TaskName) -> Result<pb::Task, CommandError> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use askama::Template;
 use tidewire_client::copy::topic_state;
 use tidewire_client::status::ReportedTaskAction;
-use tidewire_client::{Admin, AdminErrorCode};
+use tidewire_client::Admin;
 use tidewire_proto::convert::optional;
 use tidewire_proto::copy::v1::{CopyTopic, CopyTopicState, ListCopyTopicsRequest};
 use tidewire_proto::task::v1::Fault;
@@ -88,18 +88,11 @@ impl CopyTopicRow {
 
 pub(crate) async fn topics(cx: Arc<RequestContext>) -> PageResult {
     let page = &TaskHeader::fetch(&cx).await?;
-    let partitions = format!("{}/partitions", page.url);
     if !page.lists_topics() {
-        return redirect(&partitions);
+        return redirect(&format!("{}/partitions", page.url));
     }
     let request = ListCopyTopicsRequest { name: cx.name(), topic: String::new() };
-    let response = match cx.reader().call(&page.object(), request, Admin::list_copy_topics).await {
-        // A leader before 0.7.0 reports only partitions.
-        Err(failure) if failure.has_code(AdminErrorCode::Unimplemented) => {
-            return redirect(&partitions);
-        }
-        response => response?,
-    };
+    let response = cx.reader().call(&page.object(), request, Admin::list_copy_topics).await?;
     let totals = CopyTopicTotals::of(&response.topics, response.incomplete.is_none());
 
     let search = SearchWords::new(cx.params.get("search"));

@@ -113,12 +113,7 @@ impl ReportedTask {
     }
 
     pub(crate) fn needs_attention(&self) -> bool {
-        // A leader before 0.6.0 does not report the cause of every bad state.
-        let has_unlisted_problem = self.problems.count.is_none()
-            && (matches!(self.health(), Some(Health::Failed | Health::Degraded))
-                || self.is_silent());
         !self.problems().is_empty()
-            || has_unlisted_problem
             || self.has_absent_node
             || self.has_firing_alert()
     }

@@ -23,14 +23,8 @@ pub(crate) async fn read(
         return Err(error::invalid("limit", "is too large", &remedy));
     }
     let (object, order) = order_for(&leader, &request.name)?;
-    let has_search = request.search.is_some();
     let order = Tail { request: Some(request), ..order };
-    let page = leader.run_order(order).await.map_err(|error| work_failed(&object, error))?;
-    if has_search && !page.has_searched {
-        let reason = "is not supported by the node that read the records";
-        return Err(error::invalid("search", reason, "upgrade all nodes"));
-    }
-    Ok(page)
+    leader.run_order(order).await.map_err(|error| work_failed(&object, error))
 }
 
 pub(crate) async fn compare(

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use serde::de::value::{SeqDeserializer, StrDeserializer, U32Deserializer};
+use serde::de::value::{SeqDeserializer, StrDeserializer};
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 
@@ -183,11 +183,7 @@ impl<'de> Deserializer<'de> for SettingsReader<'_> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, ReadStop> {
-        match self.at.node.data {
-            // Earlier releases accept serde's positional form, such as `timing: []`.
-            NodeData::List(_) => self.deserialize_seq(visitor),
-            _ => self.visit_entries(visitor, |value| !value.is_null()),
-        }
+        self.visit_entries(visitor, |value| !value.is_null())
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -196,10 +192,6 @@ impl<'de> Deserializer<'de> for SettingsReader<'_> {
         keywords: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, ReadStop> {
-        // Earlier releases accept a keyword's index.
-        if let Some(index) = self.at.node.to::<u32>() {
-            return visitor.visit_enum(U32Deserializer::<ReadStop>::new(index));
-        }
         let text = self.text().ok_or_else(|| self.expected("a string"))?;
         let keyword = keywords.iter().copied().find(|keyword| keyword.eq_ignore_ascii_case(text));
         visitor.visit_enum(StrDeserializer::<ReadStop>::new(keyword.unwrap_or(text)))

@@ -174,10 +174,6 @@ mod tests {
         };
         let omits = [1, 2, 3, 4].map(|count| problem(count).object_omits_names());
         assert_eq!(omits, [false, false, false, true]);
-
-        // A leader of release 0.6.0 only counts the tables.
-        let counted = Problem { object: "each of 2 tables".to_owned(), ..problem(2) };
-        assert!(counted.object_omits_names());
     }
 
     #[test]
