@@ -1,9 +1,8 @@
 //! The admin API client that the CLI and the console share.
 //!
-//! [`AdminClient`] calls the coordinators, [`CommandError`] is the error that users see, [`status`]
-//! parses the states that the API sends as text, [`task`] derives values from a task's status,
-//! [`wait`] decides when a task meets a condition, and [`report`] words the results of
-//! verifications and cutovers.
+//! [`AdminClient`] calls the coordinators, [`CommandError`] is the error that users see, [`task`]
+//! derives values from a task's status, and [`report`] words the results of verifications and
+//! cutovers.
 
 mod client;
 mod clock;
@@ -16,9 +15,7 @@ pub mod record;
 pub mod report;
 mod secret;
 mod service;
-pub mod status;
 pub mod task;
-pub mod wait;
 
 pub use client::{AdminClient, CALL_TIMEOUT, request_id};
 pub use clock::wall_now;

@@ -1,13 +1,12 @@
 //! Values derived from a node's status.
 
 use tidewire_proto::admin::v1 as pb;
-
-use crate::status::{ParsedNode, ReportedNodeState};
+use tidewire_shared::NodeState;
 
 /// Whether the leader receives no heartbeats from the node.
 #[must_use]
 pub fn is_absent(node: &pb::Node) -> bool {
-    matches!(node.state(), Some(ReportedNodeState::Gone | ReportedNodeState::Silent))
+    matches!(node.state(), Some(NodeState::Gone | NodeState::Silent))
 }
 
 /// Whether a difference from the leader's clock is more than the usual delay of a heartbeat.

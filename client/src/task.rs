@@ -7,21 +7,15 @@ use tidewire_proto::convert::{ConvertError, each};
 use tidewire_proto::position::v1::Backlog;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::{
-    ByteSize, Counters, Phase, ProblemKind, SourceFailover, TableReport, TopicProblem, TopicVerdict,
+    ByteSize, Counters, Phase, SourceFailover, TableReport, TaskKind, TopicProblem, TopicVerdict,
 };
 
-use crate::status::{ParsedTask, ReportedTaskKind};
 use crate::{Admin, AdminClient};
 
 /// Returns whether the task copies Kafka topics.
 #[must_use]
 pub fn is_copy(task: &pb::Task) -> bool {
-    task.kind() == Some(ReportedTaskKind::KafkaToKafka)
-}
-
-/// Returns the reports of the shards that have one.
-pub fn reports(task: &pb::Task) -> impl Iterator<Item = &wire::ShardReport> {
-    task.shards.iter().flat_map(|shard| &shard.report)
+    task.kind() == Some(TaskKind::KafkaToKafka)
 }
 
 /// Returns the data path that a shard uses, as documents name it, or `None` until it streams.
@@ -31,11 +25,6 @@ pub fn data_path(shard: &pb::Shard) -> Option<&'static str> {
         wire::DataPath::Librdkafka => Some("librdkafka"),
         wire::DataPath::Auto | wire::DataPath::Unspecified => None,
     }
-}
-
-/// Returns what a shard is doing, if it is starting.
-pub fn startup_step(shard: &pb::Shard) -> Option<&str> {
-    shard.report.as_ref().map(|report| report.startup_step.as_str()).filter(|step| !step.is_empty())
 }
 
 /// Returns whether a shard is reading a backlog by SQL instead of streaming.
@@ -50,20 +39,20 @@ pub fn source_failover(task: &pb::Task) -> Option<SourceFailover> {
     if !task.is(Phase::Synchronizing) || task.wal_stale {
         return None;
     }
-    reports(task).find_map(|report| report.source_failover.clone())?.try_into().ok()
+    task.reports().find_map(|report| report.source_failover.clone())?.try_into().ok()
 }
 
 /// Returns the largest of the delays that the shards and the leader report, or `None` if there is
 /// none.
 pub fn delay_ms(task: &pb::Task) -> Option<u64> {
-    reports(task).map(|report| report.delay_ms).max().max(task.delay_ms)
+    task.reports().map(|report| report.delay_ms).max().max(task.delay_ms)
 }
 
 /// Returns the bytes of WAL that a task's slot retains. Prefers `idle_wal_bytes`, which is measured
 /// while the task is not streaming, because the shard reports are outdated then.
 pub fn wal_retained_bytes(task: &pb::Task) -> u64 {
     match task.idle_wal_bytes {
-        0 => reports(task).map(|report| report.wal_retained_bytes).sum(),
+        0 => task.reports().map(|report| report.wal_retained_bytes).sum(),
         bytes => bytes,
     }
 }
@@ -100,19 +89,12 @@ pub fn caught_up(task: &pb::Task) -> bool {
             .all(|shard| shard.report.as_ref().is_some_and(|report| report.caught_up))
 }
 
-/// Whether a problem keeps a selected table or topic from being delivered, while the task streams.
-/// The records behind another producer's open transaction are delivered, although they are hidden.
-#[must_use]
-pub fn holds_back_data(problem: &wire::Problem) -> bool {
-    problem.kind == ProblemKind::PartlyBlocked.as_str() && problem.cause != "target_transaction"
-}
-
 /// Returns the tables in a task's shard reports, sorted by name.
 ///
 /// # Errors
 /// If a report is invalid.
 pub fn tables(task: &pb::Task) -> Result<Vec<TableReport>, ConvertError> {
-    let wire = reports(task).flat_map(|report| &report.tables).cloned().collect();
+    let wire = task.reports().flat_map(|report| &report.tables).cloned().collect();
     let mut tables: Vec<TableReport> = each("task.tables", wire)?;
     tables.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(tables)
@@ -124,7 +106,7 @@ pub fn tables(task: &pb::Task) -> Result<Vec<TableReport>, ConvertError> {
 /// # Errors
 /// If a report is invalid.
 pub fn topic_problems(task: &pb::Task) -> Result<Vec<TopicProblem>, ConvertError> {
-    let wire = reports(task).flat_map(|report| &report.topic_problems).cloned().collect();
+    let wire = task.reports().flat_map(|report| &report.topic_problems).cloned().collect();
     let mut problems: Vec<TopicProblem> = each("task.topic_problems", wire)?;
     problems.sort_by_cached_key(|problem| {
         (!problem.blocked, problem.topic.clone(), problem.partition, problem.fault.message.clone())

@@ -4,10 +4,10 @@ mod task;
 
 use std::sync::atomic::Ordering;
 
-use tidewire_coordinator_core::{ClusterState, LeaderTime, NodeState, node_state, phase_of};
+use tidewire_coordinator_core::{ClusterState, LeaderTime, node_state, phase_of};
 use tidewire_metrics::catalog::{coordinator, leader};
 use tidewire_metrics::{HttpListener, Scrape, StatusSource};
-use tidewire_shared::{Fault, Phase};
+use tidewire_shared::{Fault, NodeState, Phase};
 use tidewire_supervisor::MemberSupervisor;
 use tidewire_tls::{CertificateRole, Dialer};
 use tokio::sync::watch;

@@ -6,13 +6,12 @@ use tidewire_coordinator_core::phase_of;
 use tidewire_proto::admin::v1::admin_service_server::SERVICE_NAME as ADMIN_SERVICE;
 use tidewire_proto::node::v1::node_service_server::SERVICE_NAME as NODE_SERVICE;
 use tidewire_proto::raft::v1::raft_service_server::SERVICE_NAME as RAFT_SERVICE;
-use tidewire_shared::{Desired, Health};
+use tidewire_shared::{Desired, Health, MemberRole};
 use tokio::sync::watch;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::clock;
-use crate::raft::handle::MemberRole;
 use crate::startup::StartupState;
 
 /// Interval between readiness checks. Readiness expires with time, so it has to be polled.

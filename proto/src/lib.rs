@@ -5,6 +5,7 @@
 
 pub mod cluster_id;
 pub mod convert;
+mod status;
 pub mod transport;
 
 /// Declares the module `NAME::v1` for each protobuf package `tidewire.NAME.v1`.

@@ -48,6 +48,10 @@ pub use positions::xid::Xid;
 pub use status::bottleneck::{Bottleneck, DelayCause};
 pub use status::drift::{Drift, DriftCause, DriftClass, Repair, RepairFailure, Resolution};
 pub use status::health::Health;
+pub use status::names::{
+    AlertPhase, DrillCheckKind, DrillResult, DrillStage, MemberRole, NodeState, ProblemCause,
+    PushResult, TableKind, TaskKind, TaskOperation,
+};
 pub use status::phase::{Desired, Phase};
 pub use status::problem::{Problem, ProblemKind};
 pub use status::report::{
@@ -59,4 +63,5 @@ pub use status::table_report::{
 };
 pub use status::topic_hold::TopicHold;
 pub use status::verdict::{TopicVerdict, VerdictKind};
+pub use status::wait::WaitCondition;
 pub use time::{MonotonicTime, WallTime, whole_millis};

@@ -2,8 +2,7 @@
 
 use std::str::FromStr;
 
-use tidewire_client::wait::WaitCondition;
-use tidewire_shared::Phase;
+use tidewire_shared::{Phase, WaitCondition};
 
 /// The condition to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, IsTerminal, Write};
 
-use tidewire_client::status::ParsedTask;
 use tidewire_client::{AdminClient, CommandError, ExitStatus};
 use tidewire_proto::convert::required as required_field;
 use tidewire_shared::status::precheck::{CheckItem, CheckResult};

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use tidewire_client::status::{ParsedMember, ParsedNode};
 use tidewire_client::{CommandError, ExitStatus};
 use tidewire_console::Console;
 use tidewire_shared::status::drill::KILLED_EXIT_STATUS;

@@ -6,7 +6,6 @@ mod progress;
 use std::time::{Duration, Instant};
 
 use tidewire_client::node::is_absent;
-use tidewire_client::status::ParsedTask;
 use tidewire_client::task::tables;
 use tidewire_client::{Admin, AdminClient, CommandError, ErrorCause, ExitStatus};
 use tidewire_proto::admin::v1 as pb;

@@ -1,7 +1,6 @@
 //! JSON and table output for channels, alerts and notification history.
 
 use serde::Serialize;
-use tidewire_client::status::{ParsedAlert, ParsedPush};
 use tidewire_document::ExplainedChannel;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1 as wire;

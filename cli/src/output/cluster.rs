@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tidewire_client::node::is_notable_clock_offset;
-use tidewire_client::status::ReportedMemberRole;
 use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::MemberRole;
 use tidewire_tls::{ClusterTlsMode, insecure_warning};
 
 use super::{TextTable, duration, or_dash};
@@ -57,7 +57,7 @@ impl From<pb::Member> for MemberView {
 
 impl MemberView {
     pub(crate) fn is_voter(&self) -> bool {
-        self.role.parse::<ReportedMemberRole>() != Ok(ReportedMemberRole::Learner)
+        self.role.parse::<MemberRole>() != Ok(MemberRole::Learner)
     }
 
     /// Returns `None` unless the coordinator is known to have TLS configured.

@@ -1,7 +1,6 @@
 //! Drill reports, as JSON and as text.
 
 use serde::Serialize;
-use tidewire_client::status::ParsedDrill;
 use tidewire_proto::drill::v1 as pb;
 
 use super::{TextTable, duration, or_dash, time};

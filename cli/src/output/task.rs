@@ -2,17 +2,14 @@
 
 use serde::Serialize;
 use tidewire_client::problem::TaskProblems;
-use tidewire_client::status::{ParsedTask, ReportedTaskKind};
-use tidewire_client::task::{
-    caught_up, delay_ms, reports, source_failover, totals, wal_retained_bytes,
-};
+use tidewire_client::task::{caught_up, delay_ms, source_failover, totals, wal_retained_bytes};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, optional};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::documents::spec::{WalBudget, WalState};
 use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{
-    Counters, Fault, Health, Phase, SourceFailover, TaskSpec, TopicProblem,
+    Counters, Fault, Health, Phase, SourceFailover, TaskKind, TaskSpec, TopicProblem,
 };
 
 mod position;
@@ -248,7 +245,8 @@ impl TryFrom<pb::Task> for TaskView {
             table_warnings: task.table_warnings,
             problems: TaskProblems::of(&task)?,
             problem_count: task.problem_count(),
-            predicted_failover_ms: reports(&task)
+            predicted_failover_ms: task
+                .reports()
                 .map(|report| report.predicted_failover_ms)
                 .max()
                 .unwrap_or_default(),
@@ -318,7 +316,7 @@ impl ShardView {
             retry: report.map(RetryView::of).transpose()?.flatten(),
             data_path: tidewire_client::task::data_path(shard),
             reads_by_sql: tidewire_client::task::reads_by_sql(shard),
-            startup_step: tidewire_client::task::startup_step(shard).map(str::to_owned),
+            startup_step: shard.startup_step().map(str::to_owned),
         })
     }
 
@@ -501,7 +499,7 @@ impl TaskView {
     }
 
     fn is_copy(&self) -> bool {
-        self.kind.parse::<ReportedTaskKind>() == Ok(ReportedTaskKind::KafkaToKafka)
+        self.kind.parse::<TaskKind>() == Ok(TaskKind::KafkaToKafka)
     }
 
     fn is(&self, phase: Phase) -> bool {

@@ -7,7 +7,6 @@ use clap::ValueEnum;
 use serde::Serialize;
 use tidewire_client::node::is_absent;
 use tidewire_client::problem::TaskProblems;
-use tidewire_client::status::ParsedNode;
 use tidewire_client::task::{delay_ms, is_copy, totals, wal_retained_bytes};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::ConvertError;

@@ -11,8 +11,8 @@ use tidewire_shared::{ClusterId, Remedy};
 use tidewire_tls::handshake_fault;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tonic::transport::Channel;
 use tonic::Status;
+use tonic::transport::Channel;
 
 use super::AdminClient;
 use crate::{CommandError, ExitStatus};
@@ -134,6 +134,5 @@ impl AdminClient {
 
 /// Whether the error came from a live coordinator: one that is starting or refuses this client.
 fn is_running(status: &Status) -> bool {
-    detail_of(status).is_some()
-        || handshake_fault(status).is_some()
+    detail_of(status).is_some() || handshake_fault(status).is_some()
 }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use askama::Template;
 use serde_json::json;
-use tidewire_client::status::{ParsedAlert, ReportedAlertState};
 use tidewire_client::{Admin, CommandError, request_id};
 use tidewire_document::DocumentResource;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::test_channel_request::Subject;
 use tidewire_proto::alert::v1::channel::Way;
 use tidewire_proto::alert::v1::{Alert, Channel, Message, Push, RegisteredChannel};
+use tidewire_shared::AlertPhase;
 
 use super::confirm::Confirmation;
 use super::task::{self, ReportedTask};
@@ -40,7 +40,7 @@ struct Rules<'a> {
 /// Puts firing alerts first, and then pending ones.
 fn rank(alert: &Alert) -> (bool, bool) {
     let state = alert.state();
-    (state != Some(ReportedAlertState::Firing), state != Some(ReportedAlertState::Pending))
+    (state != Some(AlertPhase::Firing), state != Some(AlertPhase::Pending))
 }
 
 pub(crate) async fn rules(cx: Arc<RequestContext>) -> PageResult {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::status::ParsedNode;
 use tidewire_client::{Admin, CommandError, Membership, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::membership::v1::{

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::status::ParsedDrill;
 use tidewire_client::{CommandError, Drills, request_id};
 use tidewire_proto::drill::v1 as pb;
 use tidewire_shared::Period;

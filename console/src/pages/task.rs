@@ -19,13 +19,12 @@ mod verify;
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError};
 use tidewire_import::REHEARSAL_SUFFIX;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::optional;
-use tidewire_shared::Remedy;
+use tidewire_shared::{Remedy, TaskOperation};
 
 pub(crate) use self::activity::{history, logs, shards};
 pub(crate) use self::compare::compare;
@@ -46,42 +45,42 @@ use crate::document::{EditableDocument, complete_document, short_document};
 use crate::format::{FormatText, FormatTime};
 
 /// The actions in the More menu, each with the hint that is shown while it is not offered.
-const MENU: [(ReportedTaskAction, &str); 9] = [
-    (ReportedTaskAction::Snapshot, "Needs a running exactly-once task"),
-    (ReportedTaskAction::Verify, "Needs a synchronizing task"),
-    (ReportedTaskAction::Rewind, "Pause the task first"),
-    (ReportedTaskAction::Recover, "Pause the task first"),
-    (ReportedTaskAction::Release, ""),
-    (ReportedTaskAction::Cutover, ""),
-    (ReportedTaskAction::Rename, ""),
-    (ReportedTaskAction::Terminate, ""),
-    (ReportedTaskAction::Delete, ""),
+const MENU: [(TaskOperation, &str); 9] = [
+    (TaskOperation::Snapshot, "Needs a running exactly-once task"),
+    (TaskOperation::Verify, "Needs a synchronizing task"),
+    (TaskOperation::Rewind, "Pause the task first"),
+    (TaskOperation::Recover, "Pause the task first"),
+    (TaskOperation::Release, ""),
+    (TaskOperation::Cutover, ""),
+    (TaskOperation::Rename, ""),
+    (TaskOperation::Terminate, ""),
+    (TaskOperation::Delete, ""),
 ];
 
 /// An action in the More menu.
 struct TaskMenuEntry {
-    action: ReportedTaskAction,
+    action: TaskOperation,
     is_offered: bool,
     /// What the action needs, or an empty string if the menu hides it while it is not offered.
     hint: &'static str,
 }
 
 /// Returns the RPC behind an action.
-fn rpc_method(action: ReportedTaskAction) -> &'static str {
+fn rpc_method(action: TaskOperation) -> &'static str {
     match action {
-        ReportedTaskAction::Start => "StartTask",
-        ReportedTaskAction::Resume => "ResumeTask",
-        ReportedTaskAction::Pause => "PauseTask",
-        ReportedTaskAction::Modify => "ApplyTask",
-        ReportedTaskAction::Snapshot => "SnapshotTask",
-        ReportedTaskAction::Verify => "VerifyTask",
-        ReportedTaskAction::Rewind => "RewindTask",
-        ReportedTaskAction::Recover => "RecoverTask",
-        ReportedTaskAction::Release => "ReleaseSlot",
-        ReportedTaskAction::Cutover => "CutOverTask",
-        ReportedTaskAction::Rename => "RenameTask",
-        ReportedTaskAction::Terminate => "TerminateTask",
-        ReportedTaskAction::Delete => "DeleteTask",
+        TaskOperation::Start => "StartTask",
+        TaskOperation::Resume => "ResumeTask",
+        TaskOperation::Pause => "PauseTask",
+        TaskOperation::Modify => "ApplyTask",
+        TaskOperation::Snapshot => "SnapshotTask",
+        TaskOperation::Verify => "VerifyTask",
+        TaskOperation::Rewind => "RewindTask",
+        TaskOperation::Recover => "RecoverTask",
+        TaskOperation::Release => "ReleaseSlot",
+        TaskOperation::Cutover => "CutOverTask",
+        TaskOperation::Rename => "RenameTask",
+        TaskOperation::Terminate => "TerminateTask",
+        TaskOperation::Delete => "DeleteTask",
     }
 }
 
@@ -107,12 +106,12 @@ impl<'a> TaskHeader<'a> {
     }
 
     /// Whether the user's role permits an action.
-    fn may(&self, action: ReportedTaskAction) -> bool {
+    fn may(&self, action: TaskOperation) -> bool {
         self.cx.may(rpc_method(action))
     }
 
     /// Whether the user's role and the task's state both allow an action.
-    fn offers(&self, action: ReportedTaskAction) -> bool {
+    fn offers(&self, action: TaskOperation) -> bool {
         self.may(action) && self.task.allows(action)
     }
 
@@ -130,7 +129,7 @@ impl<'a> TaskHeader<'a> {
     /// Whether a recovery is the remedy for the task's error.
     fn needs_recovery(&self) -> bool {
         let remedy = self.task.error.as_ref().map(|error| Remedy::from_text(&error.remedy));
-        self.offers(ReportedTaskAction::Recover)
+        self.offers(TaskOperation::Recover)
             && remedy.is_some_and(|remedy| remedy.ends_with_recovery())
     }
 

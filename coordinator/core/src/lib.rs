@@ -24,7 +24,7 @@ pub use apply::task::topic_holds::MAX_HELD_TOPICS;
 pub use leader::action::{Directive, LeaderAction, WorkKind};
 pub use leader::delay::{Delay, DelayBasis};
 pub use leader::liveness::{NodeLiveness, may_renew};
-pub use leader::node_state::{NodeState, admit, node_state};
+pub use leader::node_state::{admit, node_state};
 pub use leader::observed::ObservedCluster;
 pub use leader::phase::phase_of;
 pub use leader::reconcile::reconcile;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_coordinator_core::{AlertMessage, ClusterState, CommandKind, PushStatus, RaftCommand};
-use tidewire_shared::{Channel, ChannelName};
+use tidewire_shared::{Channel, ChannelName, PushResult};
 use tokio::task::JoinSet;
 
 use super::Notification;
@@ -235,10 +235,10 @@ fn next_post(
 }
 
 /// Returns the delivery status as shown in the API.
-pub(crate) fn delivery_status(push: &PushStatus) -> &'static str {
+pub(crate) fn delivery_status(push: &PushStatus) -> PushResult {
     match push {
-        PushStatus::Waiting => "waiting",
-        PushStatus::Delivered { .. } => "delivered",
-        PushStatus::Failed { .. } => "failed",
+        PushStatus::Waiting => PushResult::Waiting,
+        PushStatus::Delivered { .. } => PushResult::Delivered,
+        PushStatus::Failed { .. } => PushResult::Failed,
     }
 }

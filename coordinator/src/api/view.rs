@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use tidewire_client::task::holds_back_data;
 use tidewire_coordinator_core::leader::cutover_remedies::CutoverRemedies;
 use tidewire_coordinator_core::{
     ClusterState, CommandOutcome, CopyVerdicts, DelayBasis, Leftovers, ObservedCluster,
@@ -13,10 +12,10 @@ use tidewire_coordinator_core::{
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::position::v1::SourceEnd;
-use tidewire_proto::task::v1::{ShardPhase, ShardReport};
+use tidewire_proto::task::v1::{Problem, ShardPhase, ShardReport};
 use tidewire_shared::{
-    AlertRule, DriftCause, MonotonicTime, Phase, ShardId, TableReport, TableState, TaskId,
-    TopicHold, whole_millis,
+    AlertRule, MonotonicTime, Phase, ShardId, TableReport, TaskId, TaskOperation, TopicHold,
+    whole_millis,
 };
 
 use super::task::rewindable;
@@ -129,11 +128,8 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
     let problems: Vec<_> =
         term.problems(state, task, now.monotonic).into_iter().map(Into::into).collect();
     let tables = term.observed.tables(task, now.monotonic);
-    let is_held_back = problems.iter().any(holds_back_data)
-        || tables.iter().any(|table| {
-            table.state == TableState::Waiting
-                || table.drift.iter().any(|drift| drift.cause == DriftCause::ChangesSkipped)
-        });
+    let is_held_back = problems.iter().any(Problem::holds_back_data)
+        || tables.iter().any(|table| table.describe_if_held_back().is_some());
     // A shard reports on the tables and topics that it reads. It is not caught up while others are
     // held back, or until its report reflects the latest snapshot or repair request.
     for report in shards.iter_mut().flat_map(|shard| &mut shard.report) {
@@ -220,22 +216,25 @@ pub(crate) fn awaited_end(
 fn actions(state: &ClusterState, task: &Task, term: &LeaderTerm, phase: Phase) -> Vec<String> {
     let settled = settled_phase(task);
     let is_copy = task.spec().as_copy().is_some();
-    let lifecycle = allowed_actions(settled).iter().map(|action| action.as_str());
+    let lifecycle = allowed_actions(settled).iter().map(|action| action.operation());
     let others = [
-        ("modify", settled != Phase::Terminated),
-        ("snapshot", task.check_table_request(TableWork::Snapshot, false).is_ok()),
-        ("verify", if is_copy { task.has_run() } else { phase == Phase::Synchronizing }),
+        (TaskOperation::Modify, settled != Phase::Terminated),
+        (TaskOperation::Snapshot, task.check_table_request(TableWork::Snapshot, false).is_ok()),
         (
-            "rewind",
+            TaskOperation::Verify,
+            if is_copy { task.has_run() } else { phase == Phase::Synchronizing },
+        ),
+        (
+            TaskOperation::Rewind,
             rewindable::is_possible(task) || !rewindable::idle_topics(state, task, term).is_empty(),
         ),
-        ("recover", !is_copy && rewindable::is_possible(task)),
-        ("release", task.spec().has_managed_slot() && rewindable::is_possible(task)),
-        ("cutover", task.has_run() && task.check_topic_holds().is_ok()),
-        ("rename", settled != Phase::Terminated),
+        (TaskOperation::Recover, !is_copy && rewindable::is_possible(task)),
+        (TaskOperation::Release, task.spec().has_managed_slot() && rewindable::is_possible(task)),
+        (TaskOperation::Cutover, task.has_run() && task.check_topic_holds().is_ok()),
+        (TaskOperation::Rename, settled != Phase::Terminated),
     ];
     let others = others.into_iter().filter_map(|(action, allowed)| allowed.then_some(action));
-    lifecycle.chain(others).map(str::to_owned).collect()
+    lifecycle.chain(others).map(|operation| operation.to_string()).collect()
 }
 
 /// Returns the API view of a deleted task's leftovers.

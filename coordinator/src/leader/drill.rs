@@ -7,15 +7,15 @@ use tidewire_coordinator_core::leader::drill::{
     self, LeaderView, RaftVoters, RecoveryTracker, VictimReport, fault_evidence,
 };
 use tidewire_coordinator_core::leader::routes::addresses;
-use tidewire_coordinator_core::state::drill::{
-    Drill, DrillPlan, DrillStage, DrillVictim, TakeoverTimes,
-};
+use tidewire_coordinator_core::state::drill::{Drill, DrillPlan, DrillVictim, TakeoverTimes};
 use tidewire_coordinator_core::{CommandKind, CommandRejection, RaftCommand, RejectionCode, Task};
 use tidewire_proto::node::v1::drill_order::Step;
 use tidewire_proto::node::v1::{self as pb, NoArguments};
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::{DrillFault, KILLED_EXIT_STATUS, RecordTally, ShardFindings};
-use tidewire_shared::{NodeName, Remedy, ShardId, TaskId, WallTime, whole_millis};
+use tidewire_shared::{
+    DrillCheckKind, DrillStage, NodeName, Remedy, ShardId, TaskId, WallTime, whole_millis,
+};
 use tokio::time::{sleep, timeout};
 
 use super::{LeaderHandle, LeaderTerm, WorkError, wire_hint};
@@ -140,13 +140,13 @@ impl LeaderHandle {
                 DrillStage::Preparing => "no fault was injected",
                 _ => "the target was not verified",
             };
-            drill.check("completion", Err(format!("{context}: {error}{remedy}")));
+            drill.check(DrillCheckKind::Completion, Err(format!("{context}: {error}{remedy}")));
             drill.finish(clock::wall_now());
             self.store(&drill).await.map_err(|_| DrillError::NotLeader)?;
         }
 
         if let Some(result) = drill.result() {
-            tracing::info!(drill = drill.id, result, "drill finished");
+            tracing::info!(drill = drill.id, result = result.as_str(), "drill finished");
             // Tell the observer to stop reading the target. If this order is lost, its watch
             // expires.
             let stop = self.send_step(drill.id, &drill.plan.observer, Step::Stop(NoArguments {}));
@@ -253,10 +253,10 @@ impl LeaderHandle {
         sleep(SETTLE_INTERVAL).await;
         let plan = &drill.plan;
         let evidence = self.poll(plan, |view, _| fault_evidence(plan, view, report)).await?;
-        drill.check("fault", Ok(evidence));
+        drill.check(DrillCheckKind::Fault, Ok(evidence));
         // The victim's return must not have stopped delivery again.
         self.await_delivery(drill).await?;
-        drill.check("recovery", Ok(recovery));
+        drill.check(DrillCheckKind::Recovery, Ok(recovery));
         drill.report.takeover = takeover;
         drill.stage = DrillStage::Verifying;
         self.store(drill).await.map_err(|_| DrillError::NotLeader)

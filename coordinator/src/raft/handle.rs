@@ -13,7 +13,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest, VoteResponse,
 };
 use tidewire_coordinator_core::{ClusterState, CommandOutcome, CommandRejection, RaftCommand};
-use tidewire_shared::{Fault, FaultKind, MonotonicTime, version};
+use tidewire_shared::{Fault, FaultKind, MemberRole, MonotonicTime, version};
 use tidewire_tls::Dialer;
 use tokio::sync::{Mutex, RwLock, watch};
 
@@ -48,22 +48,6 @@ pub(crate) enum ReadError {
     /// No quorum confirmed this coordinator's leadership.
     #[error("no quorum")]
     NoQuorum,
-}
-
-/// A member's part in the Raft group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
-#[strum(serialize_all = "snake_case")]
-pub(crate) enum MemberRole {
-    Leader,
-    Follower,
-    /// Receives the log, but does not vote yet.
-    Learner,
-}
-
-impl MemberRole {
-    pub(crate) fn is_voter(self) -> bool {
-        self != Self::Learner
-    }
 }
 
 /// The status of one Raft member.

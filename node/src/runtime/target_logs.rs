@@ -12,7 +12,7 @@ use tidewire_delivery::signals::SignalQueue;
 use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka_batch::transaction_owner;
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, ProblemCause};
 
 use super::jobs::PeriodicJob;
 use super::monitor::SharedLogEnds;
@@ -138,7 +138,7 @@ impl<'a> LogPoll<'a> {
                 problems.push(transaction.problem(owner.as_ref()));
             }
         }
-        self.telemetry.set_problems("target_transaction", problems);
+        self.telemetry.set_problems(ProblemCause::TargetTransaction.as_str(), problems);
     }
 
     /// Raises a signal for each topic that has lost records which its retention should have kept.

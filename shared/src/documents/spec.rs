@@ -59,6 +59,7 @@ pub use target::{
 };
 pub use transform::{HashAlgorithm, Mask, MaskHash, Outbox, OutboxColumn, TopicRewrite};
 
+use crate::TaskKind;
 use crate::documents::alert::AlertRule;
 use crate::documents::schema::between;
 use crate::documents::unit::{ByteSize, Period};
@@ -80,8 +81,8 @@ impl TaskSpec {
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
-            Self::PostgresToKafka(_) => "postgres_to_kafka",
-            Self::KafkaToKafka(_) => "kafka_to_kafka",
+            Self::PostgresToKafka(_) => TaskKind::PostgresToKafka.as_str(),
+            Self::KafkaToKafka(_) => TaskKind::KafkaToKafka.as_str(),
         }
     }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::objects::{of_tables, table_problems, topic_problems, verdict_problems};
 use crate::documents::spec::{WalBudget, WalState};
-use crate::{ByteSize, Fault, FaultKind, Remedy};
+use crate::{ByteSize, Fault, FaultKind, ProblemCause, Remedy};
 
 /// What a problem means for the task's data, from the most harmful to the least.
 #[derive(
@@ -144,6 +144,18 @@ impl Problem {
     #[must_use]
     pub fn object_omits_names(&self) -> bool {
         self.names.len() > 1 && !self.object.contains(&self.names.join(", "))
+    }
+
+    /// Whether the problem is that the target has rejected records.
+    #[must_use]
+    pub fn is_of_rejected_records(&self) -> bool {
+        self.cause == ProblemCause::RecordsRejected.as_str()
+    }
+
+    /// Whether the problem is the verdict of comparing a topic with its source.
+    #[must_use]
+    pub fn is_of_verdict(&self) -> bool {
+        matches!(self.cause.parse(), Ok(ProblemCause::Differs | ProblemCause::Unknown))
     }
 
     /// Sets a more specific cause than the kind of its error.

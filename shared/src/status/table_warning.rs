@@ -4,7 +4,7 @@ use std::hash::Hash;
 
 use crate::errors::remedy::{Remedy, shell_word};
 use crate::status::drift::{DriftCause, RepairFailure, Resolution};
-use crate::{Fault, FaultKind, TableReport, VerdictKind};
+use crate::{Fault, FaultKind, TableReport, TableState, VerdictKind};
 
 impl TableReport {
     /// Describes the table's drift, with the command that resolves it in `task`.
@@ -59,6 +59,16 @@ impl TableReport {
         let can_match =
             self.drift.iter().all(|drift| drift.cause.is_resolved_by(Resolution::Match));
         (can_match && verdict.is_problem() && !self.is_being_repaired()).then_some(&verdict.remedy)
+    }
+
+    /// Says why the table's changes are not delivered, if it waits or they have been skipped.
+    #[must_use]
+    pub fn describe_if_held_back(&self) -> Option<String> {
+        if self.state == TableState::Waiting {
+            return Some(format!("table {} is waiting", self.name));
+        }
+        let skipped = self.drift.iter().find(|drift| drift.cause == DriftCause::ChangesSkipped)?;
+        Some(format!("table {}: {}", self.name, skipped.message))
     }
 
     fn has_drift(&self, cause: DriftCause) -> bool {

@@ -5,7 +5,17 @@ use serde::{Deserialize, Serialize};
 use crate::Remedy;
 
 /// Why a topic is not being copied. Stored in the Raft log, so only append variants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    strum::EnumString,
+    strum::IntoStaticStr,
+)]
 #[strum(serialize_all = "snake_case")]
 pub enum TopicHold {
     /// An operator has paused it. Its lag is still reported.

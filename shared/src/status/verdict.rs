@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::topic_hold::late_records_remedy;
-use crate::{Fault, FaultKind, Problem, ProblemKind, Remedy};
+use crate::{Fault, FaultKind, Problem, ProblemCause, ProblemKind, Remedy};
 
 /// The number of comparisons in a row that must fail before a verdict becomes unknown.
 pub const MAX_FAILED_COMPARISONS: u32 = 3;
@@ -114,18 +114,21 @@ impl TopicVerdict {
     pub fn problem(&self, object: String, dismissal: String) -> Option<Problem> {
         let (kind, cause, message, acceptance) = match self.kind {
             _ if !self.is_problem() => return None,
-            VerdictKind::Differs => {
-                (ProblemKind::TopicDiffers, "differs", self.reason.clone(), "accept the difference")
-            }
+            VerdictKind::Differs => (
+                ProblemKind::TopicDiffers,
+                ProblemCause::Differs,
+                self.reason.clone(),
+                "accept the difference",
+            ),
             _ => (
                 ProblemKind::Warning,
-                "unknown",
+                ProblemCause::Unknown,
                 format!("cannot be compared: {}", self.reason),
                 "accept that for good",
             ),
         };
         let remedy = self.remedy.clone().or(Remedy::run(acceptance, dismissal));
         let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
-        Some(Problem::new(kind, fault).caused_by(cause))
+        Some(Problem::new(kind, fault).caused_by(cause.as_str()))
     }
 }

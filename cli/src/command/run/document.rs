@@ -5,7 +5,6 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_client::status::ParsedTask;
 use tidewire_client::{AdminClient, CommandError, ExitStatus};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Desired, Fault, FaultKind, Phase, Remedy, TaskSpec};

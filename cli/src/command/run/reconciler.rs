@@ -4,7 +4,6 @@
 use std::time::{Duration, Instant};
 
 use tidewire_client::node::is_absent;
-use tidewire_client::status::ParsedTask;
 use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, wall_now};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;

@@ -1,6 +1,5 @@
 //! Implements `task start`, `pause`, `resume` and `terminate`.
 
-use tidewire_client::status::ParsedTask;
 use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, required};

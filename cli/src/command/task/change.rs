@@ -1,6 +1,5 @@
 //! Applies and starts tasks, for both `tidewire task` and `tidewire apply`.
 
-use tidewire_client::status::ParsedTask;
 use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;

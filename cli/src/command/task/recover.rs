@@ -1,12 +1,10 @@
 //! Implements `tidewire task recover` and `tidewire task pause --release-slot`.
 
-use tidewire_client::status::ParsedTask;
 use tidewire_client::task::undelivered_changes;
-use tidewire_client::wait::WaitCondition;
 use tidewire_client::{Admin, AdminClient, CALL_TIMEOUT, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
-use tidewire_shared::{Phase, Remedy, TaskName, TaskSpec};
+use tidewire_shared::{Phase, Remedy, TaskName, TaskSpec, WaitCondition};
 
 use super::{object_name, repair};
 use crate::args::task::RecoverArgs;
@@ -109,8 +107,9 @@ async fn catch_up_and_release(
     let request =
         pb::CatchUpAndReleaseSlotRequest { request_id: request_id(), name: name.to_string() };
     let observe = wait::observer(WaitCondition::CaughtUp, format);
-    let last =
-        client.follow(&object_name(name), request, Admin::catch_up_and_release_slot, observe).await?;
+    let last = client
+        .follow(&object_name(name), request, Admin::catch_up_and_release_slot, observe)
+        .await?;
     wait::outcome(name, last, "release its slot").map_err(|timeout| {
         let text = "the task may have paused and released its slot since; repeat the command";
         timeout.remedy(Remedy::run(text, format!("tidewire task pause {name} --release-slot")))

@@ -4,12 +4,10 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish};
-use tidewire_client::status::ParsedTask;
-use tidewire_client::task::{is_copy, reports, tables};
-use tidewire_client::wait::WaitCondition;
+use tidewire_client::task::{is_copy, tables};
 use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, request_id};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::{Phase, Remedy, TableReport, TaskName};
+use tidewire_shared::{Phase, Remedy, TableReport, TaskName, WaitCondition};
 
 use crate::args::verify::{DismissArgs, VerifyArgs};
 use crate::command::{confirm, wait};
@@ -104,7 +102,7 @@ pub(super) async fn follow(
         tables.retain(|table| table.published && (oids.is_empty() || oids.contains(&table.oid)));
 
         let is_applied = task.is(Phase::Synchronizing)
-            && reports(&task).any(|report| report.snapshot_request >= task.snapshot_request);
+            && task.reports().any(|report| report.snapshot_request >= task.snapshot_request);
         let running: Vec<_> = tables.iter().filter(|table| table.is_being_repaired()).collect();
         // Prefer a table whose repair reports an activity to one that is queued.
         let line = match running.iter().min_by_key(|table| table.repair_activity.is_empty()) {

@@ -1,9 +1,8 @@
 //! Implements `tidewire task rewind`.
 
-use tidewire_client::status::{ParsedTask, ReportedTaskAction};
 use tidewire_client::{Admin, AdminClient, AdminErrorCode, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::{Desired, Phase, Remedy, RewindTarget};
+use tidewire_shared::{Desired, Phase, Remedy, RewindTarget, TaskOperation};
 
 use crate::args::task::RewindArgs;
 use crate::command::confirm;
@@ -54,8 +53,7 @@ pub(super) async fn run(client: &AdminClient, args: RewindArgs) -> Result<pb::Ta
     response.moved.iter().for_each(|moved| note(moved));
 
     let task = response.task.unwrap_or_default();
-    let is_running =
-        task.desired() == Some(Desired::Running) && !task.allows(ReportedTaskAction::Start);
+    let is_running = task.desired() == Some(Desired::Running) && !task.allows(TaskOperation::Start);
     if is_running {
         return Ok(task);
     }

@@ -1,8 +1,8 @@
 //! Implements `tidewire task snapshot`.
 
-use tidewire_client::wait::WaitCondition;
 use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::WaitCondition;
 
 use crate::args::task::SnapshotArgs;
 use crate::command::wait;

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tidewire_client::status::ReportedTaskKind;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1 as wire;
-use tidewire_shared::Lsn;
+use tidewire_shared::{Lsn, TaskKind};
 
 /// JSON view of a shard's position.
 #[derive(Clone, Debug, Serialize)]
@@ -38,9 +37,9 @@ pub(super) struct PartitionView {
 }
 
 impl ShardPositionView {
-    pub(super) fn new(kind: Option<ReportedTaskKind>, shard: &pb::Shard) -> Self {
+    pub(super) fn new(kind: Option<TaskKind>, shard: &pb::Shard) -> Self {
         let report = shard.report.as_ref();
-        if kind == Some(ReportedTaskKind::KafkaToKafka) {
+        if kind == Some(TaskKind::KafkaToKafka) {
             let partitions = report.map(|report| report.partitions.as_slice()).unwrap_or_default();
             return Self::Topics { partitions: by_topic(partitions) };
         }

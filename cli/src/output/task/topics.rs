@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_client::status::parse_hold;
 use tidewire_shared::TopicHold;
 
 /// Number of topics in one state in text output. JSON output has all.
@@ -17,7 +16,7 @@ pub(super) fn render_held(held: &BTreeMap<String, String>, task: &str) -> Vec<St
 fn render_hold(hold: TopicHold, held: &BTreeMap<String, String>, task: &str) -> Option<String> {
     let topics: Vec<_> = held
         .iter()
-        .filter(|(_, state)| parse_hold(state) == Some(hold))
+        .filter(|(_, state)| *state == hold.as_str())
         .map(|(topic, _)| topic.as_str())
         .collect();
     let mut names = topics.iter().take(SHOWN_MAX).copied().collect::<Vec<_>>().join(", ");

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::task::undelivered_changes;
 use tidewire_client::{Admin, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1::{RecoveredTable, Recovery};
 use tidewire_shared::documents::spec::Managed;
-use tidewire_shared::{RewindTarget, counted};
+use tidewire_shared::{RewindTarget, TaskOperation, counted};
 
 use super::TaskHeader;
 use crate::context::{PageResult, RequestContext, redirect};

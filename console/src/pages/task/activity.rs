@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use askama::Template;
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1::ShardPhase;
+use tidewire_shared::TaskOperation;
 
 use super::TaskHeader;
 use crate::context::{PageResult, RequestContext};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use askama::Template;
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, request_id};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::TaskOperation;
 
 use super::TaskHeader;
 use super::actions::release_confirmation;

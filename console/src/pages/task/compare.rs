@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::report::{RehearsalResult, describe_location};
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
+use tidewire_shared::TaskOperation;
 
 use super::TaskHeader;
 use crate::context::{PageResult, RequestContext};

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use askama::Template;
 use tidewire_client::Admin;
 use tidewire_client::copy::{active_on, group_state};
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_proto::copy::v1::{
     CopyGroup, GroupReadiness, ListCopyGroupsRequest, ListCopyGroupsResponse,
 };
 use tidewire_proto::task::v1::Fault;
-use tidewire_shared::Remedy;
+use tidewire_shared::{Remedy, TaskOperation};
 
 use super::TaskHeader;
 use crate::context::{PageResult, RequestContext};

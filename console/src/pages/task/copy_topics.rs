@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::copy::topic_state;
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::Admin;
+use tidewire_client::copy::topic_state;
 use tidewire_proto::convert::optional;
 use tidewire_proto::copy::v1::{CopyTopic, CopyTopicState, ListCopyTopicsRequest};
 use tidewire_proto::task::v1::Fault;
-use tidewire_shared::TopicVerdict;
+use tidewire_shared::{TaskOperation, TopicVerdict};
 
 use super::TaskHeader;
 use crate::context::{PageResult, RequestContext, redirect};

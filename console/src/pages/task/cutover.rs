@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::report::{CutoverTopic, cutover_topics, describe_group};
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Finding, Stage};
+use tidewire_shared::TaskOperation;
 
 use super::TaskHeader;
 use crate::context::{PageResult, RequestContext};

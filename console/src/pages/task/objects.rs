@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_proto::task::v1::PartitionProgress;
-use tidewire_shared::{TableReport, TableState, TopicVerdict};
+use tidewire_shared::{TableReport, TableState, TaskOperation, TopicVerdict};
 
 use super::TaskHeader;
 use crate::chart::FULL_LAG_MIN;

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::status::{ParsedProblem, ReportedTaskAction};
 use tidewire_client::task::tables;
 use tidewire_client::{Admin, wall_now};
-use tidewire_shared::{Counters, Problem, TableReport, WallTime, whole_millis};
+use tidewire_shared::{Counters, Problem, TableReport, TaskOperation, WallTime, whole_millis};
 
 use super::TaskHeader;
 use crate::chart::{self, Chart};

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::record::bytes_text;
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::tail::v1::record::Value;
 use tidewire_proto::tail::v1::{ColumnValue, Record, RowChange, TailTaskRequest};
-use tidewire_shared::TableReport;
 use tidewire_shared::documents::spec::Outbox;
 use tidewire_shared::errors::remedy::shell_word;
+use tidewire_shared::{TableReport, TaskOperation};
 
 use super::TaskHeader;
 use super::consumer::{self, ConsumerChoice, ConsumerPage};

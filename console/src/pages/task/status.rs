@@ -5,14 +5,15 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use tidewire_client::problem::TaskProblems;
-use tidewire_client::status::{ParsedAlert, ParsedTask, ReportedTaskAction};
-use tidewire_client::task::{self, reports};
+use tidewire_client::task;
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::convert::required;
 use tidewire_proto::task::v1::task_spec::Kind;
-use tidewire_shared::{Counters, Health, Phase, Problem, ProblemKind, TaskSpec, TopicHold};
+use tidewire_shared::{
+    Counters, Health, Phase, Problem, ProblemKind, TaskOperation, TaskSpec, TopicHold,
+};
 
 use crate::context::RequestContext;
 use crate::format::{FormatNumber, FormatText};
@@ -81,7 +82,7 @@ impl ReportedTask {
     }
 
     /// Whether the task's state allows an action.
-    pub(crate) fn allows(&self, action: ReportedTaskAction) -> bool {
+    pub(crate) fn allows(&self, action: TaskOperation) -> bool {
         self.reported.allows(action)
     }
 
@@ -113,9 +114,7 @@ impl ReportedTask {
     }
 
     pub(crate) fn needs_attention(&self) -> bool {
-        !self.problems().is_empty()
-            || self.has_absent_node
-            || self.has_firing_alert()
+        !self.problems().is_empty() || self.has_absent_node || self.has_firing_alert()
     }
 
     /// Returns a sort key that puts the tasks that need attention first, ordered by their most
@@ -185,7 +184,7 @@ impl ReportedTask {
     #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
     pub(crate) fn records_per_second(&self) -> Option<u64> {
         self.is_reporting().then(|| {
-            let rate: f64 = reports(self).map(|report| report.records_per_second).sum();
+            let rate: f64 = self.reports().map(|report| report.records_per_second).sum();
             rate.round() as u64
         })
     }
@@ -203,12 +202,13 @@ impl ReportedTask {
     /// Whether a blocked topic shows no lag. A shard that cannot read the end of a topic reports
     /// the copied offset in its place.
     fn has_topic_of_unknown_lag(&self) -> bool {
-        let lagging: BTreeSet<_> = reports(self)
+        let lagging: BTreeSet<_> = self
+            .reports()
             .flat_map(|report| &report.partitions)
             .filter(|partition| partition.source > partition.durable)
             .map(|partition| &partition.topic)
             .collect();
-        reports(self)
+        self.reports()
             .flat_map(|report| &report.topic_problems)
             .any(|problem| problem.blocked && !lagging.contains(&problem.topic))
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::offsets::{describe, parse, result};
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::cutover::v1::{OffsetTranslation, TranslateOffsetsRequest};
+use tidewire_shared::TaskOperation;
 
 use super::TaskHeader;
 use crate::context::{PageResult, RequestContext};

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::report::describe_difference;
-use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError, wall_now};
 use tidewire_proto::verify::v1::{Comparison, Verdict, VerifyTaskRequest, VerifyTaskResponse};
-use tidewire_shared::WallTime;
+use tidewire_shared::{TaskOperation, WallTime};
 use tokio::sync::watch;
 use tonic::Streaming;
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use askama::Template;
 use tidewire_client::CommandError;
-use tidewire_client::status::ParsedTable;
 use tidewire_document::quote_identifier;
 use tidewire_proto::connection::v1::{Discovery, TableRow, TopicRow};
 use tidewire_shared::counted;

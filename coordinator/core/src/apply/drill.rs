@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::NodeName;
 use tidewire_shared::status::drill::DrillFault;
+use tidewire_shared::{DrillStage, NodeName};
 
 use super::node;
 use crate::state::cluster::ClusterState;
-use crate::state::drill::{Drill, DrillStage, MAX_DRILLS, StoredDrill};
+use crate::state::drill::{Drill, MAX_DRILLS, StoredDrill};
 use crate::state::node::DrainCause;
 use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 
@@ -98,7 +98,7 @@ pub(super) fn describe(drill: &Drill) -> Option<(String, String)> {
     let action = match drill.stage {
         DrillStage::Preparing => format!("start {} for task {}", plan.fault, plan.task_name),
         DrillStage::Recovering => format!("{} {}", plan.fault, plan.victim.name()),
-        DrillStage::Verifying | DrillStage::Finished => drill.result()?.to_owned(),
+        DrillStage::Verifying | DrillStage::Finished => drill.result()?.to_string(),
     };
     Some((format!("drill {}", drill.id), action))
 }

@@ -16,5 +16,5 @@ mod escalation;
 mod evaluator;
 mod facts;
 
-pub use evaluator::{AlertEvaluator, AlertPhase};
+pub use evaluator::AlertEvaluator;
 pub use facts::{AlertFacts, evaluate, facts, wal_bytes};

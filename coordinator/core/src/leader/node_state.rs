@@ -1,6 +1,6 @@
 //! Decides whether a node may register, and which status listings show for it.
 
-use tidewire_shared::{MonotonicTime, NodeName};
+use tidewire_shared::{MonotonicTime, NodeName, NodeState};
 
 use super::liveness::NodeLiveness;
 use super::observed::ObservedCluster;
@@ -33,35 +33,6 @@ pub fn admit(
         ));
     }
     Ok(())
-}
-
-/// The node status shown in listings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeState {
-    /// Accepts shards.
-    Ready,
-    /// Heartbeats are overdue.
-    Silent,
-    /// Shards are being moved off the node.
-    Draining,
-    /// Owns no shards and accepts none.
-    Drained,
-    /// Considered failed.
-    Gone,
-}
-
-impl NodeState {
-    /// Returns the name used in the API.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::Silent => "silent",
-            Self::Draining => "draining",
-            Self::Drained => "drained",
-            Self::Gone => "gone",
-        }
-    }
 }
 
 /// Returns the status of a node for listings.

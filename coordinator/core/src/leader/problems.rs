@@ -13,8 +13,8 @@ use tidewire_shared::status::precheck::{CheckItem, PrecheckReport};
 use tidewire_shared::status::problem::{table_problems, topic_problems, verdict_problems};
 use tidewire_shared::status::topic_hold::late_records_remedy;
 use tidewire_shared::{
-    Bottleneck, Desired, Fault, FaultKind, MonotonicTime, Phase, Problem, ProblemKind, Remedy,
-    Survival, TaskSpec,
+    Bottleneck, Desired, Fault, FaultKind, MonotonicTime, Phase, Problem, ProblemCause,
+    ProblemKind, Remedy, Survival, TaskSpec,
 };
 
 pub use self::history::ProblemHistory;
@@ -319,7 +319,10 @@ impl TaskEvidence<'_> {
             Remedy::run("show the topic, the offset and the cause", "tidewire task logs <task>")
                 .then(Remedy::run("accept the loss", "tidewire task dismiss <task>"));
         let fault = Fault::new(FaultKind::TargetState, "the target", message).remedy(remedy);
-        Some(Problem::new(ProblemKind::TopicDiffers, fault).caused_by("records_rejected"))
+        Some(
+            Problem::new(ProblemKind::TopicDiffers, fault)
+                .caused_by(ProblemCause::RecordsRejected.as_str()),
+        )
     }
 }
 

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidewire_shared::status::precheck::ClusterIds;
 use tidewire_shared::{
-    ClusterId, ConnectionName, Epoch, NodeName, SecretName, ShardId, SnapshotRequest, TaskId,
-    TaskName, TopicHold,
+    ClusterId, ConnectionName, DrillStage, Epoch, NodeName, SecretName, ShardId, SnapshotRequest,
+    TaskId, TaskName, TopicHold,
 };
 
 use super::activity::TaskActivity;
 use super::alert::Alerts;
 use super::audit::AuditEntry;
 use super::collections::{Ring, SharedMap};
-use super::drill::{Drill, DrillStage, Drills};
+use super::drill::{Drill, Drills};
 use super::node::RegisteredNode;
 use super::outcome::{CommandOutcome, CommandRejection};
 use super::registered::RegisteredResource;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::DrillFault;
-use tidewire_shared::{Epoch, NodeName, ShardId, TaskId, TaskName};
+use tidewire_shared::{DrillStage, Epoch, NodeName, ShardId, TaskId, TaskName};
 
 use super::collections::Ring;
 use super::request::RequestId;
@@ -98,32 +98,6 @@ impl DrillVictim {
         match self {
             Self::Node(name, _) => Some(name),
             Self::Leader(..) => None,
-        }
-    }
-}
-
-/// The stages of a drill, in order. An error skips to the last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum DrillStage {
-    /// The observer starts to read the target.
-    Preparing,
-    /// The fault is injected, and the leader waits for the shards to stream again.
-    Recovering,
-    /// The observer evaluates what it has read.
-    Verifying,
-    /// The report is complete.
-    Finished,
-}
-
-impl DrillStage {
-    /// Returns the name used in the API.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Preparing => "preparing",
-            Self::Recovering => "recovering",
-            Self::Verifying => "verifying",
-            Self::Finished => "finished",
         }
     }
 }

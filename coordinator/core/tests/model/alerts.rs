@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::{Just, ProptestConfig, Strategy, prop_assert, prop_oneof, proptest};
-use tidewire_coordinator_core::leader::alert::{AlertEvaluator, AlertPhase, facts, wal_bytes};
+use tidewire_coordinator_core::leader::alert::{AlertEvaluator, facts, wal_bytes};
 use tidewire_coordinator_core::leader::problems::ProblemHistory;
 use tidewire_coordinator_core::state::alert::{MESSAGES_PER_HOUR, ResolveReason};
 use tidewire_coordinator_core::{
@@ -20,8 +20,8 @@ use tidewire_shared::documents::connection::REDACTED;
 use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{
-    AlertName, AlertRule, Channel, Fault, FaultKind, Health, NodeName, Period, Phase, Problem,
-    ProblemKind, SecretRef, TaskSpec, WallTime,
+    AlertName, AlertPhase, AlertRule, Channel, Fault, FaultKind, Health, NodeName, Period, Phase,
+    Problem, ProblemKind, SecretRef, TaskSpec, WallTime,
 };
 
 use crate::sample;

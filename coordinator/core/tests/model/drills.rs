@@ -5,11 +5,11 @@ use std::sync::Arc;
 use tidewire_coordinator_core::leader::drill::{
     self, LeaderView, RaftVoters, RecoveryTracker, VictimReport, fault_evidence,
 };
-use tidewire_coordinator_core::state::drill::{Drill, DrillReport, DrillStage, TakeoverTimes};
+use tidewire_coordinator_core::state::drill::{Drill, DrillReport, TakeoverTimes};
 use tidewire_coordinator_core::{CommandKind, DrainCause, TaskAction};
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::{DrillFault, RecordTally, ShardFindings};
-use tidewire_shared::{Fault, FaultKind, WallTime};
+use tidewire_shared::{DrillCheckKind, DrillResult, DrillStage, Fault, FaultKind, WallTime};
 
 use crate::isolation::{reachable, unreachable};
 use crate::sample;
@@ -158,7 +158,9 @@ fn verdict_follows_the_findings_and_the_delivery_guarantee() {
     let mut recovered = planned(&streaming(1), HEALTHY, DrillFault::KillNode).unwrap();
     recovered.report.takeover =
         TakeoverTimes { replaced_ms: 1_000, streaming_ms: 1_700, restarted: true };
-    ["fault", "recovery"].into_iter().for_each(|name| recovered.check(name, Ok(String::new())));
+    for kind in [DrillCheckKind::Fault, DrillCheckKind::Recovery] {
+        recovered.check(kind, Ok(String::new()));
+    }
     // Returns the interruption if the drill passes.
     let passes = |delivery, change: fn(&mut ShardFindings)| {
         let mut found = ShardFindings {
@@ -173,7 +175,11 @@ fn verdict_follows_the_findings_and_the_delivery_guarantee() {
         drill.plan.delivery = delivery;
         drill.conclude(&[found]);
         drill.finish(WallTime::default());
-        drill.report.interruption.filter(|_| drill.result() == Some("passed")).map(|it| it.ms)
+        drill
+            .report
+            .interruption
+            .filter(|_| drill.result() == Some(DrillResult::Passed))
+            .map(|it| it.ms)
     };
     let exact = |change| passes(Delivery::ExactlyOnce, change);
     assert_eq!(exact(|_| ()), Some(1_400));

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tidewire_coordinator_core::{
-    CommandKind, CommandOutcome, Directive, DrainCause, NodeState, RaftCommand, RejectionCode,
-    TaskAction, admit, apply, node_state, phase_of,
+    CommandKind, CommandOutcome, Directive, DrainCause, RaftCommand, RejectionCode, TaskAction,
+    admit, apply, node_state, phase_of,
 };
 use tidewire_shared::documents::spec::{AtLimit, Managed, WalBudget};
-use tidewire_shared::{ByteSize, Epoch, FaultKind, NodeName, Phase, ShardId, WallTime};
+use tidewire_shared::{ByteSize, Epoch, FaultKind, NodeName, NodeState, Phase, ShardId, WallTime};
 
 use crate::sample;
 use crate::simulation::Cluster;

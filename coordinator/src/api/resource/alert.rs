@@ -181,7 +181,7 @@ fn view_delivery(channel: &ChannelName, push: &PushStatus) -> wire::Push {
     };
     wire::Push {
         channel: channel.to_string(),
-        result: delivery_status(push).to_owned(),
+        result: delivery_status(push).to_string(),
         at_ms,
         attempts,
         why: why.to_owned(),

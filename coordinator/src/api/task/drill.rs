@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::state::drill::{Drill, DrillPlan, DrillReport, DrillStage};
+use tidewire_coordinator_core::state::drill::{Drill, DrillPlan, DrillReport};
 use tidewire_coordinator_core::{ClusterState, CommandKind, RequestId};
 use tidewire_proto::drill::v1 as pb;
 use tidewire_proto::drill::v1::drill_service_client::DrillServiceClient;
 use tidewire_proto::drill::v1::drill_service_server::DrillService;
 use tidewire_shared::status::drill::DrillFault;
-use tidewire_shared::{Remedy, whole_millis};
+use tidewire_shared::{DrillStage, Remedy, whole_millis};
 use tonic::Status;
 
 use crate::api::context::{find_task, propose, request_id};
@@ -134,7 +134,7 @@ fn view(drill: &Drill) -> pb::Drill {
         victim: plan.victim.name().to_owned(),
         observer: plan.observer.to_string(),
         stage: drill.stage.as_str().to_owned(),
-        result: drill.result().unwrap_or_default().to_owned(),
+        result: drill.result().map(|result| result.to_string()).unwrap_or_default(),
         interruption_ms: report.interruption.map(|interruption| interruption.ms),
         max_interruption_ms: drill.max_interruption_ms,
         measured_from: measured_from.unwrap_or_default().to_owned(),

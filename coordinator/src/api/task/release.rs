@@ -1,13 +1,12 @@
 //! `CountBacklog`, `ReleaseSlot` and `CatchUpAndReleaseSlot`.
 
 use futures::FutureExt;
-use tidewire_client::wait::WaitCondition;
 use tidewire_coordinator_core::{ClusterState, CommandKind, RequestId, Task, TaskAction};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::node::v1::{CountBacklog, ReleaseSlot};
 use tidewire_proto::position::v1::Backlog;
 use tidewire_shared::documents::spec::OnSlotLoss;
-use tidewire_shared::{Desired, Phase, TaskId};
+use tidewire_shared::{Desired, Phase, TaskId, WaitCondition};
 use tonic::Status;
 
 use super::recover::postgres_task;

@@ -1,21 +1,26 @@
 //! `WaitTask`, and the stream on which it reports progress.
 
+mod catch_up;
+mod condition;
+
 use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
-use tidewire_client::wait::{POLL_INTERVAL, TaskWait, WaitCondition};
 use tidewire_coordinator_core::leader::cutover_remedies::CutoverRemedies;
 use tidewire_proto::admin::v1::{WaitTaskRequest, WaitTaskResponse};
-use tidewire_shared::{Remedy, TaskId};
+use tidewire_shared::{Remedy, TaskId, WaitCondition};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use self::condition::TaskWait;
 use super::inspect::read_source_end;
 use crate::api::context::{read, resolve, view_task};
 use crate::error;
 use crate::leader::LeaderHandle;
 
+/// The time between two readings of the task's status.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between progress updates while their `pending` text stays the same.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -67,15 +72,15 @@ impl ProgressStream {
                 return Ok(update);
             }
 
-            let check = wait.check(&task);
-            if check.is_err() || update.pending != pending || Instant::now() >= next_update {
+            let needed_help = wait.needed_help(&task);
+            if needed_help.is_some() || update.pending != pending || Instant::now() >= next_update {
                 next_update = Instant::now() + UPDATE_INTERVAL;
                 pending.clone_from(&update.pending);
                 self.send(update).await?;
             }
-            if let Err(fault) = check {
-                let remedy = self.complete_remedy(fault.remedy);
-                return Err(error::refused(&fault.object, &fault.message, remedy));
+            if let Some((reason, remedy)) = needed_help {
+                let object = format!("task {}", task.name);
+                return Err(error::refused(&object, &reason, self.complete_remedy(remedy)));
             }
 
             if wait.needs_end(&task) {
@@ -88,11 +93,11 @@ impl ProgressStream {
         Err(client_left())
     }
 
-    /// Adds the commands that a cut-over topic needs to a remedy.
+    /// Adds the task's name, and the commands that a cut-over topic needs, to a remedy.
     fn complete_remedy(&self, remedy: Remedy) -> Remedy {
         let state = self.leader.handle().state();
         match state.task(&self.task) {
-            Some(task) => CutoverRemedies::of(&state, task).complete(&remedy),
+            Some(task) => CutoverRemedies::of(&state, task).complete(&remedy.of_task(task.name())),
             None => remedy,
         }
     }

@@ -9,10 +9,11 @@ use rand::seq::IteratorRandom;
 use tidewire_coordinator_core::{CommandRejection, RejectionCode};
 use tidewire_proto::raft::v1::IdentifyRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
+use tidewire_shared::MemberRole;
 use tidewire_shared::version;
 use tidewire_tls::{ClusterTlsMode, dns_problem, handshake_fault};
 
-use super::{GroupStatus, MemberRole, MemberStatus, RaftHandle};
+use super::{GroupStatus, MemberStatus, RaftHandle};
 
 /// A coordinator that does not answer a probe within this time counts as down.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);

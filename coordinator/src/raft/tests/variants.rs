@@ -51,8 +51,8 @@ macro_rules! variants_by_name {
 #[test]
 fn variants_of_stored_enums_are_only_appended() {
     use control::state::task::history;
-    use control::state::{alert, drill, revocation, token};
-    use shared::status::drill as shared_drill;
+    use control::state::{alert, revocation, token};
+    use shared::status::drill;
     let current = variants_by_name! {
         control::{
             PrecheckState, CommandKind, DrainCause, TaskAction, RejectionCode, RevisionVerdict
@@ -60,12 +60,11 @@ fn variants_of_stored_enums_are_only_appended() {
         acknowledgement::{Acknowledgement, EntryChange, EntryKind, RestoreConflict},
         history::{TaskEvent},
         alert::{ResolveReason, MessageKind, PushStatus, TransitionKind},
-        drill::{DrillStage},
-        shared_drill::{DrillFault},
+        drill::{DrillFault},
         revocation::{MemberName},
         token::{TokenCommand},
         renamed::{Outcome, Role, Victim},
-        shared::{Desired, FaultKind, Health, Phase, SecretRef, TaskSpec, TopicHold, VerdictKind},
+        shared::{Desired, DrillStage, FaultKind, Health, Phase, SecretRef, TaskSpec, TopicHold, VerdictKind},
         precheck::{CheckResult, WaiverKind},
         channel::{MailSecurity, Shape, ChannelTransport},
         connection::{Endpoint},

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_shared::errors::remedy::RemedyStep;
 use tidewire_shared::{
-    AlertName, AlertRule, Fault, MonotonicTime, Phase, Remedy, TaskId, whole_millis,
+    AlertName, AlertPhase, AlertRule, Fault, MonotonicTime, Phase, Remedy, TaskId, whole_millis,
 };
 
 use super::escalation::Escalation;
@@ -64,29 +64,6 @@ fn shortened(remedy: Remedy) -> Remedy {
 fn step_prose(step: RemedyStep) -> String {
     let choices: Vec<_> = step.choices.into_iter().map(|choice| choice.text).collect();
     choices.join(", or ")
-}
-
-/// The phase of an alert.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AlertPhase {
-    /// The condition does not hold.
-    Quiet,
-    /// The condition holds, but not yet for the configured duration.
-    Pending,
-    /// The condition has held for the configured duration.
-    Firing,
-}
-
-impl AlertPhase {
-    /// Returns the name used in the API.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Quiet => "quiet",
-            Self::Pending => "pending",
-            Self::Firing => "firing",
-        }
-    }
 }
 
 /// The leader's in-memory timers for alert conditions. Empty at the start of a term.

@@ -4,33 +4,40 @@ use std::time::Duration;
 
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::{DrillFault, RecordTally, ShardFindings};
-use tidewire_shared::{WallTime, whole_millis};
+use tidewire_shared::{DrillCheckKind, DrillResult, DrillStage, WallTime, whole_millis};
 
-use crate::state::drill::{DeliveryInterruption, Drill, DrillCheck, DrillStage};
+use crate::state::drill::{DeliveryInterruption, Drill, DrillCheck};
 
 /// A drill passes only if it has made each of these checks.
-const REQUIRED_CHECKS: [&str; 4] = ["recovery", "fault", "interruption", "records"];
+const REQUIRED_CHECKS: [DrillCheckKind; 4] = [
+    DrillCheckKind::Recovery,
+    DrillCheckKind::Fault,
+    DrillCheckKind::Interruption,
+    DrillCheckKind::Records,
+];
 /// Limits the stored length of an error, in characters.
 const DETAIL_MAX: usize = 1_000;
 /// The time allowed for the fault order to reach the victim.
 const INJECTION_DELAY: Duration = Duration::from_millis(500);
 
 impl Drill {
-    /// Returns `passed` or `failed` once the drill has finished.
+    /// Returns the result once the drill has finished.
     #[must_use]
-    pub fn result(&self) -> Option<&'static str> {
+    pub fn result(&self) -> Option<DrillResult> {
         let checks = &self.report.checks;
-        let passed = checks.iter().all(|check| check.passed)
-            && REQUIRED_CHECKS.iter().all(|name| checks.iter().any(|check| check.name == *name));
-        (self.stage == DrillStage::Finished).then_some(if passed { "passed" } else { "failed" })
+        let is_made = |kind: DrillCheckKind| checks.iter().any(|check| check.name == kind.as_str());
+        let passed =
+            checks.iter().all(|check| check.passed) && REQUIRED_CHECKS.into_iter().all(is_made);
+        let result = if passed { DrillResult::Passed } else { DrillResult::Failed };
+        (self.stage == DrillStage::Finished).then_some(result)
     }
 
     /// Adds a check with its detail. `Err` fails the drill.
-    pub fn check(&mut self, name: &str, outcome: Result<String, String>) {
+    pub fn check(&mut self, kind: DrillCheckKind, outcome: Result<String, String>) {
         let (Ok(detail) | Err(detail)) = &outcome;
         let detail = detail.chars().take(DETAIL_MAX).collect();
         self.report.checks.push(DrillCheck {
-            name: name.to_owned(),
+            name: kind.to_string(),
             passed: outcome.is_ok(),
             detail,
         });
@@ -52,17 +59,20 @@ impl Drill {
             Some(longest) if complete => longest,
             _ => {
                 let reason = "the observer did not report every shard";
-                return self.check("records", Err(reason.to_owned()));
+                return self.check(DrillCheckKind::Records, Err(reason.to_owned()));
             }
         };
         let records: RecordTally = findings.iter().map(|found| found.records).sum();
         self.report.interruption = Some(interruption);
         self.report.records = Some(records.expected);
-        self.check("interruption", check_interruption(interruption, self.max_interruption_ms));
+        self.check(
+            DrillCheckKind::Interruption,
+            check_interruption(interruption, self.max_interruption_ms),
+        );
         if self.plan.delivery == Delivery::ExactlyOnce {
-            self.check("positions", self.check_positions(findings));
+            self.check(DrillCheckKind::Positions, self.check_positions(findings));
         }
-        self.check("records", check_records(records, self.plan.delivery));
+        self.check(DrillCheckKind::Records, check_records(records, self.plan.delivery));
     }
 
     /// Returns the pause between records if they flowed through the takeover, and otherwise the

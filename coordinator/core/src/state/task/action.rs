@@ -14,7 +14,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::{Desired, Phase};
+use tidewire_shared::{Desired, Phase, TaskOperation};
 
 /// A lifecycle action that a user can request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,16 +36,22 @@ impl TaskAction {
     pub const ALL: [Self; 5] =
         [Self::Start, Self::Pause, Self::Resume, Self::Terminate, Self::Delete];
 
+    /// Returns this action as one of all the things that a user can do with a task.
+    #[must_use]
+    pub fn operation(self) -> TaskOperation {
+        match self {
+            Self::Start => TaskOperation::Start,
+            Self::Pause => TaskOperation::Pause,
+            Self::Resume => TaskOperation::Resume,
+            Self::Terminate => TaskOperation::Terminate,
+            Self::Delete => TaskOperation::Delete,
+        }
+    }
+
     /// Returns the CLI verb.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Start => "start",
-            Self::Pause => "pause",
-            Self::Resume => "resume",
-            Self::Terminate => "terminate",
-            Self::Delete => "delete",
-        }
+        self.operation().as_str()
     }
 
     /// Returns the task's desired state after this action.

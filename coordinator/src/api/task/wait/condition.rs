@@ -1,105 +1,31 @@
-//! Decides when a task meets a condition, without I/O. The leader serves `WaitTask` with these
-//! rules, and the CLI applies them itself if the leader is too old for that method.
-
-mod catch_up;
-
-use std::str::FromStr;
-use std::time::Duration;
+//! Decides when a task meets a condition, without I/O.
 
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::convert::{ConvertError, optional, parsed};
 use tidewire_proto::position::v1::SourceEnd;
-use tidewire_proto::task::v1::{TableReport, TableState};
 use tidewire_shared::status::precheck::{CheckItem, PrecheckReport};
 use tidewire_shared::status::topic_hold::late_records_remedy;
-use tidewire_shared::{Desired, DriftCause, Phase, Remedy, TopicHold};
+use tidewire_shared::status::wait::inactivity;
+use tidewire_shared::{Phase, Remedy, TableReport, TopicHold, WaitCondition};
 use tonic::Status;
 
-use self::catch_up::CatchUpWait;
-use crate::CommandError;
-use crate::status::ParsedTask;
-use crate::task::{holds_back_data, reports, startup_step};
+use super::catch_up::CatchUpWait;
 
-/// The time between two readings of the task's status.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// What to wait for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WaitCondition {
-    /// A specific phase.
-    Phase(Phase),
-    /// Everything committed at the source before the wait began is durable at the target, no
-    /// snapshot is pending, and no selected table or topic is held back.
-    CaughtUp,
-    /// Like [`Self::CaughtUp`], but only for the tables that the task delivers. A slot release
-    /// waits for this, and no request can name it.
-    Drained,
-    /// No snapshot of a published table is pending.
-    SnapshotsDone,
-    /// The task has applied its latest snapshot or repair request, although the work may not be
-    /// finished.
-    RequestsApplied,
-}
-
-impl WaitCondition {
-    /// Returns the name in `WaitTaskRequest.condition`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Phase(phase) => phase.as_str(),
-            Self::CaughtUp | Self::Drained => "caught-up",
-            Self::SnapshotsDone => "snapshots-done",
-            Self::RequestsApplied => "requests-applied",
-        }
-    }
-
-    /// Whether only a running task can meet the condition.
-    #[must_use]
-    pub fn awaits_data(self) -> bool {
-        !matches!(self, Self::Phase(_))
-    }
-}
-
-impl FromStr for WaitCondition {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut all = vec![Self::CaughtUp, Self::SnapshotsDone, Self::RequestsApplied];
-        all.extend(Phase::ALL.map(Self::Phase));
-
-        all.iter()
-            .copied()
-            .find(|variant| normalized(variant.as_str()) == normalized(text))
-            .ok_or_else(|| {
-                let names =
-                    all.iter().map(|variant| variant.as_str()).collect::<Vec<_>>().join(", ");
-                format!("`{text}` is not one of {names}")
-            })
-    }
-}
-
-/// Returns the name of a condition in lower case and without separators.
-fn normalized(name: &str) -> String {
-    name.replace(['-', '_', ' '], "").to_ascii_lowercase()
-}
-
-/// One wait. For each status of the task, call [`Self::update`], [`Self::check`] and then
+/// One wait. For each status of the task, call [`Self::update`], [`Self::needed_help`] and then
 /// [`Self::needs_end`].
 #[derive(Debug)]
-pub struct TaskWait {
+pub(super) struct TaskWait {
     condition: WaitCondition,
     catch_up: CatchUpWait,
 }
 
 impl TaskWait {
     /// Begins a wait.
-    #[must_use]
-    pub fn new(condition: WaitCondition) -> Self {
+    pub(super) fn new(condition: WaitCondition) -> Self {
         Self { condition, catch_up: CatchUpWait::default() }
     }
 
     /// Returns whether the task meets the condition, or what is missing.
-    pub fn update(&mut self, task: &pb::Task) -> pb::WaitTaskResponse {
+    pub(super) fn update(&mut self, task: &pb::Task) -> pb::WaitTaskResponse {
         let done = match self.condition {
             WaitCondition::Phase(phase) => task.is(phase),
             WaitCondition::CaughtUp | WaitCondition::Drained => {
@@ -109,7 +35,7 @@ impl TaskWait {
             }
             WaitCondition::SnapshotsDone => snapshots_done(task, false),
             WaitCondition::RequestsApplied => {
-                reports(task).any(|report| report.snapshot_request >= task.snapshot_request)
+                task.reports().any(|report| report.snapshot_request >= task.snapshot_request)
             }
         };
         pb::WaitTaskResponse {
@@ -120,58 +46,49 @@ impl TaskWait {
         }
     }
 
-    /// Checks that waiting can still succeed.
-    ///
-    /// # Errors
-    /// If the task needs the user's help to meet the condition.
-    pub fn check(&self, task: &pb::Task) -> Result<(), CommandError> {
-        let pb::Task { name, phase, .. } = task;
-        let run =
-            |text: &str, verb: &str| Remedy::run(text, format!("tidewire task {verb} {name}"));
-        let inactive = |verb: &str, participle: &str| {
-            let reason = format!("is {phase} and cannot catch up until it is {participle}");
-            (reason, run(&format!("{verb} the task"), verb).then("wait again"))
+    /// Returns a reason and a remedy if the task needs the user's help to meet the condition.
+    pub(super) fn needed_help(&self, task: &pb::Task) -> Option<(String, Remedy)> {
+        let run = |text: &str, verb: &str| {
+            Remedy::run(text, format!("tidewire task {verb} {}", task.name))
         };
-        let awaits_data = self.condition.awaits_data();
+        if self.condition.awaits_data()
+            && let Some(fault) = inactivity(&task.name, task.phase(), task.desired())
+        {
+            return Some((fault.message, fault.remedy));
+        }
 
-        let (reason, remedy) = match phase.parse() {
-            Ok(Phase::Failed) => (
+        Some(match task.phase() {
+            Some(Phase::Failed) => (
                 format!("is Failed: {}", self.describe_obstacle(task)),
                 run("inspect the task", "get"),
             ),
-            Ok(Phase::PrecheckFailed) => {
-                (precheck_failure(task)?, run("list all failed items with their fixes", "precheck"))
+            Some(Phase::PrecheckFailed) => {
+                (precheck_failure(task), run("list all failed items with their fixes", "precheck"))
             }
-            Ok(Phase::Terminated) => {
+            Some(Phase::Terminated) => {
                 ("is Terminated, which is final".to_owned(), "create a new task".into())
-            }
-            Ok(Phase::NotStarted) if awaits_data => inactive("start", "started"),
-            Ok(Phase::Paused) if awaits_data && task.desired() == Some(Desired::Paused) => {
-                inactive("resume", "resumed")
             }
             _ if self.catch_up.has_only_cut_over_topics(task) => (
                 "copies nothing, because all its topics are cut over".to_owned(),
                 run("inspect the task", "get"),
             ),
             _ => {
-                let Some(topic) = self.catch_up.held_back_topic(task) else { return Ok(()) };
+                let topic = self.catch_up.held_back_topic(task)?;
                 (
                     format!("cannot catch up: topic {topic} is cut over, but has new records"),
-                    late_records_remedy(topic).of_task(&parsed("name", name)?),
+                    late_records_remedy(topic),
                 )
             }
-        };
-        Err(CommandError::refused(format!("task {name}"), reason).remedy(remedy))
+        })
     }
 
     /// Whether the caller has to read the end of the source now, for [`Self::set_end`].
-    #[must_use]
-    pub fn needs_end(&self, task: &pb::Task) -> bool {
+    pub(super) fn needs_end(&self, task: &pb::Task) -> bool {
         self.is_catching_up(task) && self.catch_up.needs_end()
     }
 
     /// Takes the result of `GetSourceEnd`. `task` is the status from before that call.
-    pub fn set_end(&mut self, task: &pb::Task, end: Result<SourceEnd, Status>) {
+    pub(super) fn set_end(&mut self, task: &pb::Task, end: Result<SourceEnd, Status>) {
         self.catch_up.set_end(task, end);
     }
 
@@ -185,7 +102,7 @@ impl TaskWait {
     fn describe_obstacle(&self, task: &pb::Task) -> String {
         if let Some(fault) = &task.error {
             format!("{}: {} {}", fault.kind, fault.object, fault.message)
-        } else if let Some(step) = task.shards.iter().find_map(startup_step) {
+        } else if let Some(step) = task.shards.iter().find_map(pb::Shard::startup_step) {
             format!("the task is {step}")
         } else if self.condition.awaits_data()
             && let Some(snapshots) = pending_snapshots(task)
@@ -212,34 +129,26 @@ impl TaskWait {
                 .end()
                 .is_none_or(|end| end.partitions.iter().any(|end| end.topic == topic))
         };
-        let mut topic_problems = reports(task).flat_map(|report| &report.topic_problems);
+        let mut topic_problems = task.reports().flat_map(|report| &report.topic_problems);
         let paused = task
             .held_topics
             .keys()
             .filter(|topic| task.hold(topic) != Some(TopicHold::CutOver) && is_selected(topic));
-        let mut tables = reports(task).flat_map(|report| &report.tables);
 
         if let Some(problem) = topic_problems.find(|problem| problem.blocked) {
             Some(format!("topic {} is blocked", problem.topic))
         } else if let Some(topic) = paused.min() {
             Some(format!("topic {topic} is paused"))
-        } else if let Some(problem) = task.problems.iter().find(|problem| holds_back_data(problem))
+        } else if let Some(problem) = task.problems.iter().find(|problem| problem.holds_back_data())
         {
             Some(format!("{}: {}", problem.object, problem.message))
         } else {
-            tables.find_map(describe_if_held_back)
+            let mut tables = task.reports().flat_map(|report| &report.tables);
+            tables.find_map(|table| {
+                TableReport::try_from(table.clone()).ok()?.describe_if_held_back()
+            })
         }
     }
-}
-
-/// Describes a table that waits, or whose changes have been skipped.
-fn describe_if_held_back(table: &TableReport) -> Option<String> {
-    if table.state() == TableState::Waiting {
-        return Some(format!("table {} is waiting", table.name));
-    }
-    let skipped = DriftCause::ChangesSkipped.as_str();
-    let drift = table.drift.iter().find(|drift| drift.cause == skipped)?;
-    Some(format!("table {}: {}", table.name, drift.message))
 }
 
 /// Whether the task runs, has seen its latest snapshot request, and has no snapshot left. Tables
@@ -257,8 +166,8 @@ fn snapshots_done(task: &pb::Task, with_unpublished: bool) -> bool {
 }
 
 /// Describes the first item that blocks the start.
-fn precheck_failure(task: &pb::Task) -> Result<String, ConvertError> {
-    let report: Option<PrecheckReport> = optional("precheck", task.precheck.clone())?;
+fn precheck_failure(task: &pb::Task) -> String {
+    let report = task.precheck.clone().and_then(|report| PrecheckReport::try_from(report).ok());
     let item = report.iter().flat_map(|report| &report.items).find(|item| item.blocks());
     let cause = item.map(|item| {
         let place = if item.name == CheckItem::NOT_RUN {
@@ -268,12 +177,12 @@ fn precheck_failure(task: &pb::Task) -> Result<String, ConvertError> {
         };
         format!("{place}: {:.500}", item.fault().message)
     });
-    Ok(format!("has failed its precheck{}", cause.unwrap_or_default()))
+    format!("has failed its precheck{}", cause.unwrap_or_default())
 }
 
 /// Names one table with a pending snapshot, preferring one that has an error.
 fn pending_snapshots(task: &pb::Task) -> Option<String> {
-    let tables = reports(task).flat_map(|report| &report.tables);
+    let tables = task.reports().flat_map(|report| &report.tables);
     let pending: Vec<_> = tables.filter(|table| table.snapshot.is_some()).collect();
     let table = pending.iter().min_by_key(|table| (table.fault.is_none(), &table.name))?;
 
@@ -289,7 +198,7 @@ fn pending_snapshots(task: &pb::Task) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use tidewire_proto::position::v1::{Drift, PartitionEnd};
-    use tidewire_proto::task::v1::{Problem, ShardReport, TopicProblem};
+    use tidewire_proto::task::v1::{Problem, ShardReport, TableReport, TableState, TopicProblem};
     use tidewire_shared::status::precheck::CheckResult;
 
     use super::*;
@@ -327,7 +236,7 @@ mod tests {
         let partitions = vec![PartitionEnd { topic: "t".into(), ..Default::default() }];
         wait.set_end(&task, Ok(SourceEnd { lsn: 9, partitions, ..Default::default() }));
         let update = wait.update(&task);
-        assert!(wait.check(&task).is_ok(), "the wait continues");
+        assert!(wait.needed_help(&task).is_none(), "the wait continues");
         (!update.done).then_some(update.pending)
     }
 
@@ -347,7 +256,8 @@ mod tests {
 
         let with_drift = |cause: &str| {
             let drift = vec![Drift { cause: cause.into(), message: "lacks rows".into() }];
-            let table = TableReport { name: "public.t".into(), drift, ..Default::default() };
+            let (name, state) = ("public.t".into(), TableState::Streaming.into());
+            let table = TableReport { name, state, drift, ..Default::default() };
             pending_after(|task| report_of(task).tables.push(table))
         };
         assert_eq!(with_drift("changes_skipped").unwrap(), "table public.t: lacks rows");
@@ -394,15 +304,6 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_read_in_any_spelling() {
-        for text in ["caught-up", "caughtUp", "CAUGHT_UP"] {
-            assert_eq!(text.parse(), Ok(WaitCondition::CaughtUp));
-        }
-        assert_eq!("paused".parse(), Ok(WaitCondition::Phase(Phase::Paused)));
-        assert!("done".parse::<WaitCondition>().unwrap_err().contains("snapshots-done"));
-    }
-
-    #[test]
     fn failed_precheck_says_what_was_found_and_names_only_an_item_that_ran() {
         for (name, expected) in [
             (CheckItem::NOT_RUN, ": could not run: file /etc/pw: is not allowed"),
@@ -419,7 +320,7 @@ mod tests {
                 setting: None,
             };
             let precheck = Some(PrecheckReport { at_ms: 1, items: vec![item] }.into());
-            let text = precheck_failure(&pb::Task { precheck, ..Default::default() }).unwrap();
+            let text = precheck_failure(&pb::Task { precheck, ..Default::default() });
             assert_eq!(text, format!("has failed its precheck{expected}"));
         }
     }

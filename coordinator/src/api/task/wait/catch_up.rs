@@ -10,16 +10,11 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardReport, TableState};
 use tidewire_shared::{Phase, TopicHold};
-use tonic::{Code, Status};
-
-use crate::status::ParsedTask;
-use crate::task::{caught_up, reports};
+use tonic::Status;
 
 /// The pause before reading the end of the source again. Each attempt opens a connection to the
 /// source.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A report's `caught_up` flag describes the source as it was at most this long ago.
-const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// The state of one wait.
 #[derive(Debug, Default)]
@@ -32,15 +27,7 @@ pub(super) struct CatchUpWait {
 #[derive(Debug)]
 enum Target {
     End(SourceEnd),
-    Unavailable {
-        error: String,
-        retry_at: Instant,
-    },
-    /// The coordinator or the node is of release 0.1.0, which cannot read the end. Only reports
-    /// show progress.
-    Unsupported {
-        since: Instant,
-    },
+    Unavailable { error: String, retry_at: Instant },
 }
 
 impl Target {
@@ -59,9 +46,6 @@ impl CatchUpWait {
         }
         match &self.target {
             Some(Target::End(end)) => has_reached(task, end),
-            Some(Target::Unsupported { since }) => {
-                since.elapsed() >= REPORT_AGE_MAX && caught_up(task)
-            }
             Some(Target::Unavailable { .. }) | None => false,
         }
     }
@@ -69,7 +53,7 @@ impl CatchUpWait {
     /// Whether the end of the source has to be read now.
     pub(super) fn needs_end(&self) -> bool {
         match &self.target {
-            Some(Target::End(_) | Target::Unsupported { .. }) => false,
+            Some(Target::End(_)) => false,
             Some(Target::Unavailable { retry_at, .. }) => Instant::now() >= *retry_at,
             None => true,
         }
@@ -87,9 +71,6 @@ impl CatchUpWait {
                 Target::unavailable("it has a table that the task has not discovered yet")
             }
             Ok(end) => Target::End(end),
-            Err(status) if status.code() == Code::Unimplemented => {
-                Target::Unsupported { since: Instant::now() }
-            }
             Err(status) => Target::unavailable(status.message()),
         });
     }
@@ -122,9 +103,7 @@ impl CatchUpWait {
     /// Describes why the target is not reached.
     pub(super) fn pending(&self) -> String {
         match &self.target {
-            Some(Target::End(_) | Target::Unsupported { .. }) => {
-                "the task has not reached the end of its source".to_owned()
-            }
+            Some(Target::End(_)) => "the task has not reached the end of its source".to_owned(),
             Some(Target::Unavailable { error, .. }) => {
                 format!("cannot read the end of its source: {error}")
             }
@@ -136,7 +115,8 @@ impl CatchUpWait {
 /// Returns end offset minus durable offset for each partition. An unreported partition is at
 /// offset 0.
 fn lags(task: &pb::Task, end: &SourceEnd) -> Vec<i64> {
-    let durable: HashMap<_, _> = reports(task)
+    let durable: HashMap<_, _> = task
+        .reports()
         .flat_map(|report| &report.partitions)
         .map(|partition| ((&partition.topic, partition.partition), partition.durable))
         .collect();
@@ -146,7 +126,7 @@ fn lags(task: &pb::Task, end: &SourceEnd) -> Vec<i64> {
 
 /// Whether everything up to `end` is durable at the target.
 fn has_reached(task: &pb::Task, end: &SourceEnd) -> bool {
-    reports(task).any(|report| covers_wal(report, end))
+    task.reports().any(|report| covers_wal(report, end))
         && lags(task, end).iter().all(|lag| *lag <= 0)
 }
 
@@ -159,13 +139,13 @@ fn covers_wal(report: &ShardReport, end: &SourceEnd) -> bool {
 /// Whether a report taken before `end` was read is already past it. The source was then recreated
 /// or truncated, and the task has not noticed yet.
 fn is_past(task: &pb::Task, end: &SourceEnd) -> bool {
-    reports(task).any(|report| report.durable_lsn > end.lsn)
+    task.reports().any(|report| report.durable_lsn > end.lsn)
         || lags(task, end).iter().any(|lag| *lag < 0)
 }
 
 /// Whether `end` lists a table that the task does not report, or reports as left out.
 fn has_undiscovered_table(task: &pb::Task, end: &SourceEnd) -> bool {
-    let tables = reports(task).flat_map(|report| &report.tables);
+    let tables = task.reports().flat_map(|report| &report.tables);
     let discovered_oids: HashSet<_> = tables
         .filter(|table| table.state() != TableState::LeftOut)
         .map(|table| table.oid)
