@@ -23,6 +23,15 @@ const CORES: [&str; 5] = [
     "node/readback/Cargo.toml",
 ];
 const NOT_IN_CORES: [&str; 5] = ["tokio", "actix", "tonic", "openraft", "rdkafka"];
+/// The top-level folders of the product, each with the others whose crates it may depend on.
+const CRATE_LAYERS: [(&str, &[&str]); 6] = [
+    ("shared", &[]),
+    ("proto", &["shared"]),
+    ("client", &["shared", "proto"]),
+    ("console", &["shared", "proto", "client"]),
+    ("coordinator", &["shared", "proto"]),
+    ("node", &["shared", "proto"]),
+];
 /// Folders and all their modules, each of which may import only earlier ones. Tests are exempt.
 const LAYERS: &[(&str, &str)] = &[
     ("coordinator/core/src", "state apply leader"),
@@ -50,6 +59,7 @@ pub(crate) fn findings(root: &Path) -> Result<Vec<String>> {
         "--exclude-standard",
     ]))?;
 
+    let workspace = fs::read_to_string(root.join("Cargo.toml"))?;
     let mut findings = Vec::new();
     let mut sources = Sources::new();
     let mut decisions = BTreeMap::<&str, &str>::new();
@@ -58,6 +68,9 @@ pub(crate) fn findings(root: &Path) -> Result<Vec<String>> {
         let Ok(text) = fs::read_to_string(root.join(path)) else { continue };
         if CORES.contains(&path) {
             check_core_manifest(path, &text, &mut findings);
+        }
+        if path.ends_with("/Cargo.toml") {
+            check_crate_layer(path, &text, &workspace, &mut findings);
         }
         let number = path.strip_prefix("docs/adr/").and_then(|name| name.split('-').next());
         if let Some(number) = number.filter(|number| number.parse::<u32>().is_ok())
@@ -277,9 +290,42 @@ fn check_core_manifest(path: &str, text: &str, findings: &mut Vec<String>) {
     }
 }
 
+/// Reports the dependencies of a crate on those above it. `workspace` is the workspace's manifest.
+fn check_crate_layer(path: &str, text: &str, workspace: &str, findings: &mut Vec<String>) {
+    let Some((own, below)) = CRATE_LAYERS.iter().find(|(folder, _)| is_in_scope(path, folder))
+    else {
+        return;
+    };
+    let dependencies = text.lines().skip_while(|line| *line != "[dependencies]").skip(1);
+    for line in dependencies.take_while(|line| !line.starts_with('[')) {
+        let name = line.split(['.', ' ', '=']).next().unwrap_or_default();
+        let declaration = format!("{name} = {{ path = \"");
+        let location = workspace.lines().find_map(|line| line.strip_prefix(&declaration));
+        if let Some(folder) = location.and_then(|location| location.split(['/', '"']).next())
+            && folder != *own
+            && !below.contains(&folder)
+        {
+            findings.push(format!("{path}: must not depend on {name}, which is in {folder}/"));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn crate_may_depend_only_on_those_below_it() {
+        let workspace = "tidewire-client = { path = \"client\" }\n\
+                         tidewire-import = { path = \"shared/import\" }";
+        let manifest = "[dependencies]\ntidewire-client.workspace = true\n\
+                        tidewire-import.workspace = true\ntokio.workspace = true";
+        for (folder, expected) in [("coordinator", 1), ("console", 0), ("cli", 0), ("shared", 1)] {
+            let mut findings = Vec::new();
+            check_crate_layer(&format!("{folder}/Cargo.toml"), manifest, workspace, &mut findings);
+            assert_eq!(findings.len(), expected, "{folder}: {findings:?}");
+        }
+    }
 
     fn findings_for(path: &str, text: &str) -> Vec<String> {
         let mut findings = Vec::new();
