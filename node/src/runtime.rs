@@ -17,6 +17,7 @@ pub(crate) mod periodic;
 pub(crate) mod pipeline;
 pub(crate) mod pool;
 pub(crate) mod positions;
+pub(crate) mod positions_scan;
 pub(crate) mod produce;
 pub(crate) mod repeating;
 pub(crate) mod sink;

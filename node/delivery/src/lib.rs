@@ -5,6 +5,7 @@
 //! * [`facts`], [`precheck`]: the observed state of Kafka clusters, and the checks of a target.
 //! * [`new_topic`]: the settings of a topic that is to be created.
 //! * [`startup`], [`leased`]: the startup sequences for exactly-once and at-least-once delivery.
+//! * [`shard_record`]: what a position record says about its shard. The next three query it.
 //! * [`lineage`]: whether a shard may continue after its cluster was restored.
 //! * [`succession`]: whether a new task is an earlier one whose cluster has lost its data.
 //! * [`writers`]: which other tasks write to a topic, or have done so.
@@ -36,6 +37,7 @@ pub mod pacing;
 pub mod precheck;
 pub mod record_batch;
 pub mod send_queue;
+pub mod shard_record;
 pub mod signals;
 pub mod startup;
 pub mod succession;

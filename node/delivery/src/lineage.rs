@@ -12,6 +12,8 @@ use std::ops::Range;
 use tidewire_shared::errors::acknowledgement::RestoreConflict;
 use tidewire_shared::{Acknowledgement, Fault, FaultKind, Remedy, ShardId, TaskId};
 
+use crate::shard_record::ShardRecord;
+
 /// The cluster state under which a shard runs. All zero for records of release 0.1.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterLineage {
@@ -23,23 +25,6 @@ pub struct ClusterLineage {
     pub revision: u64,
     /// Number of shards among which the source is divided.
     pub shard_count: u32,
-}
-
-/// The last position record of a shard that has not written since the restore.
-#[derive(Clone, Debug)]
-pub struct PriorRecord {
-    /// The shard that wrote it.
-    pub shard: ShardId,
-    /// The name of the shard's task.
-    pub task_name: String,
-    /// The cluster state under which the record was written.
-    pub lineage: ClusterLineage,
-    /// The partition of the positions topic that holds it.
-    pub partition: u32,
-    /// The shard's target topics.
-    pub topics: Vec<String>,
-    /// Whether a tombstone follows it.
-    pub deleted: bool,
 }
 
 /// What the coordinators know about a shard that is starting.
@@ -85,17 +70,17 @@ impl LineageCheck<'_> {
     ///
     /// # Errors
     /// If the task was deleted, resharded, modified or possibly replaced after the backup.
-    pub fn check_prior_records(&self, records: &[PriorRecord]) -> Result<(), Fault> {
+    pub fn check_prior_records(&self, records: &[ShardRecord]) -> Result<(), Fault> {
         let oldest_index =
             self.generations.iter().map(|range| range.start).min().unwrap_or_default();
-        let task_records: Vec<&PriorRecord> = records
+        let task_records: Vec<&ShardRecord> = records
             .iter()
             .filter(|record| {
                 record.shard.task == self.shard.task && record.shard.index >= oldest_index
             })
             .collect();
 
-        if task_records.iter().any(|record| record.deleted) {
+        if task_records.iter().any(|record| record.is_deleted) {
             return Err(self.fault(
                 "show that the task was deleted after the backup",
                 Remedy::from(
@@ -127,7 +112,7 @@ impl LineageCheck<'_> {
     /// Whether the record agrees with the shards that the backup describes: its shard belongs to a
     /// generation with the same number of shards, and uses the same partition of the positions
     /// topic. The shard count 0, as in the records of release 0.1.0, agrees with any generation.
-    fn fits_layout(&self, record: &PriorRecord) -> bool {
+    fn fits_layout(&self, record: &ShardRecord) -> bool {
         let index = record.shard.index;
         let count = record.lineage.shard_count;
         let generation = self.generations.iter().find(|range| range.contains(&index));
@@ -141,16 +126,16 @@ impl LineageCheck<'_> {
     /// but its replacement leaves position records.
     fn check_successors(
         &self,
-        task_records: &[&PriorRecord],
-        all: &[PriorRecord],
+        task_records: &[&ShardRecord],
+        all: &[ShardRecord],
     ) -> Result<(), Fault> {
         let topics: BTreeSet<&String> =
-            task_records.iter().flat_map(|record| &record.topics).collect();
+            task_records.iter().flat_map(|record| record.topics.keys()).collect();
         let successors: BTreeSet<&str> = all
             .iter()
             .filter(|record| record.shard.task != self.shard.task)
             .filter(|record| self.started_after_backup(record))
-            .filter(|record| record.topics.iter().any(|topic| topics.contains(topic)))
+            .filter(|record| record.topics.keys().any(|topic| topics.contains(topic)))
             .map(|record| record.task_name.as_str())
             .collect();
         if successors.is_empty() {
@@ -160,7 +145,7 @@ impl LineageCheck<'_> {
         self.unless_acknowledged(self.lineage.restored_at_ms, RestoreConflict::Successors(names))
     }
 
-    fn started_after_backup(&self, record: &PriorRecord) -> bool {
+    fn started_after_backup(&self, record: &ShardRecord) -> bool {
         record.lineage.task_created_at_ms > self.backup_at_ms
             || self.unstarted_tasks.contains(&record.shard.task)
     }

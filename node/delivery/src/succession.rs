@@ -6,36 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::{ClusterId, NodeName, PositionHint, Predecessor, ShardId, TopicId, WallTime};
+use tidewire_shared::{NodeName, PositionHint, Predecessor, TaskName, TopicId};
 
-use super::lineage::ClusterLineage;
-
-/// The last position record of a shard. It may be aborted.
-#[derive(Clone, Debug)]
-pub struct ShardRecord {
-    /// The cluster that wrote it.
-    pub cluster: ClusterId,
-    /// The shard that wrote it.
-    pub shard: ShardId,
-    /// The cluster state under which the record was written.
-    pub lineage: ClusterLineage,
-    /// See [`Predecessor::output_digest`].
-    pub output_digest: u32,
-    /// Whether its task has the same name as the new task.
-    pub has_same_name: bool,
-    /// The partition of the positions topic that holds it.
-    pub partition: u32,
-    /// Its serial number.
-    pub serial: u64,
-    /// When it was written.
-    pub written_at: WallTime,
-    /// The node that wrote it.
-    pub node: String,
-    /// Whether a tombstone follows it.
-    pub is_deleted: bool,
-    /// Whether the record names the new task's source and one of the new task's topics.
-    pub is_related: bool,
-}
+use crate::shard_record::ShardRecord;
 
 impl ShardRecord {
     /// Whether the shard's first position record is known to be committed. This record may itself
@@ -53,24 +26,28 @@ impl ShardRecord {
     }
 }
 
-/// Returns the task that wrote the latest related record, unless it has another name, was deleted,
-/// last ran on another node than `node`, or was being resharded. `topic_id` and `partitions`
-/// describe the positions topic.
+/// Returns the task that wrote the latest related record, unless it is not called `name`, was
+/// deleted, last ran on another node than `node`, or was being resharded.
+///
+/// `are_related` says of each record whether it names the new task's source and one of its topics.
+/// `topic_id` and `partitions` describe the positions topic.
 #[must_use]
 pub fn predecessor(
     records: &[ShardRecord],
+    are_related: &[bool],
+    name: &TaskName,
+    node: &NodeName,
     topic_id: TopicId,
     partitions: u32,
-    node: &NodeName,
 ) -> Option<Predecessor> {
-    let latest =
-        records.iter().filter(|record| record.is_related).max_by_key(|record| record.written_at)?;
+    let related = records.iter().zip(are_related).filter(|(_, is_related)| **is_related);
+    let (latest, _) = related.max_by_key(|(record, _)| record.written_at)?;
     let mut by_index: BTreeMap<u32, &ShardRecord> = records
         .iter()
         .filter(|record| record.cluster == latest.cluster && record.shard.task == latest.shard.task)
         .map(|record| (record.shard.index, record))
         .collect();
-    if !latest.has_same_name || by_index.values().any(|record| record.is_deleted) {
+    if latest.task_name != name.as_str() || by_index.values().any(|record| record.is_deleted) {
         return None;
     }
 
@@ -110,31 +87,32 @@ pub fn predecessor(
 
 #[cfg(test)]
 mod tests {
+    use tidewire_shared::{ShardId, WallTime};
+
     use super::*;
+    use crate::lineage::ClusterLineage;
+    use crate::shard_record::tests::writer;
 
     fn record(task: &str, index: u32, shard_count: u32) -> ShardRecord {
         ShardRecord {
-            cluster: "lost".parse().unwrap(),
             shard: ShardId { task: task.parse().unwrap(), index },
+            task_name: "orders".to_owned(),
             lineage: ClusterLineage { shard_count, revision: 1, ..ClusterLineage::default() },
-            output_digest: 0,
-            has_same_name: true,
             partition: index,
-            serial: 9,
-            written_at: WallTime::from_millis(100),
-            node: "local".to_owned(),
-            is_deleted: false,
-            is_related: true,
+            ..writer("lost", task, 1, &["t"])
         }
     }
 
+    /// A record is related if it has a topic.
     fn find(records: &[ShardRecord]) -> Option<Predecessor> {
-        predecessor(records, TopicId(1, 2), 64, &"local".parse().unwrap())
+        let are_related: Vec<_> = records.iter().map(|record| !record.topics.is_empty()).collect();
+        let (name, node) = ("orders".parse().unwrap(), "local".parse().unwrap());
+        predecessor(records, &are_related, &name, &node, TopicId(1, 2), 64)
     }
 
     #[test]
     fn last_generation_continues_with_the_shards_that_had_no_topic() {
-        let idle = ShardRecord { is_related: false, ..record("aaaa", 2, 2) };
+        let idle = ShardRecord { topics: BTreeMap::new(), ..record("aaaa", 2, 2) };
         let found = find(&[record("aaaa", 0, 1), record("aaaa", 1, 2), idle]).unwrap();
         assert_eq!(found.shards.into_keys().collect::<Vec<_>>(), [1, 2]);
         assert_eq!(found.retired, BTreeMap::from([(0, 0)]));
@@ -157,7 +135,7 @@ mod tests {
             ..record("bbbb", 0, 1)
         };
         let replacement = ShardRecord {
-            has_same_name: false,
+            task_name: "other".to_owned(),
             written_at: WallTime::from_millis(200),
             ..record("bbbb", 0, 1)
         };
@@ -168,7 +146,7 @@ mod tests {
                 "an unfinished reshard",
                 vec![record("aaaa", 0, 2), record("aaaa", 1, 2), first_claim],
             ),
-            ("another source", vec![ShardRecord { is_related: false, ..only.clone() }]),
+            ("another source", vec![ShardRecord { topics: BTreeMap::new(), ..only.clone() }]),
             ("another node", vec![ShardRecord { node: "node-2".to_owned(), ..only.clone() }]),
             ("a deleted successor", vec![only.clone(), deleted_later]),
             ("half a generation", vec![only, record("aaaa", 1, 2)]),

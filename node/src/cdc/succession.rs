@@ -4,6 +4,7 @@
 use tidewire_cdc::replication::reconnect::CandidateServer;
 use tidewire_cdc::tables::objects;
 use tidewire_delivery::precheck::owners::prefix_remedy;
+use tidewire_delivery::shard_record::{ShardRecord, SourceIdentity};
 use tidewire_postgres::{SlotServer, SourceConnector, server};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::documents::spec::{OnSlotLoss, PostgresTask};
@@ -13,14 +14,13 @@ use super::selection::TableSelection;
 use super::startup::primary::Primary;
 use super::work_order::{SourceNames, identity, topics};
 use crate::runtime::work_order::invalid;
-use crate::runtime::writers::source_of;
 
 pub(crate) const APPLICATION_NAME: &str = "tidewire-run";
 
 /// Returns whether each record is about the task's database and one of its topics.
 pub(crate) async fn are_related(
     task: &PostgresTask,
-    records: &[PositionRecord],
+    records: &[ShardRecord],
 ) -> Result<Vec<bool>, Fault> {
     let mut sql = SourceConnector::new(&task.source, APPLICATION_NAME)?.connect().await?;
     let source = identity(task, server::facts(&sql).await?.system_id);
@@ -33,10 +33,11 @@ pub(crate) async fn are_related(
         topics.retain(|topic| tables.iter().any(|table| table.topic == *topic));
     }
     let related = records.iter().map(|record| {
-        source_of(record).is_some_and(|stored| !stored.differs_from(&source))
-            && record.topics.iter().any(|pin| {
-                topics.contains(&pin.name) || topics.contains(objects::without_suffix(&pin.name))
-            })
+        !record.source.differs_from(&source)
+            && record
+                .topics
+                .keys()
+                .any(|name| topics.contains(name) || topics.contains(objects::without_suffix(name)))
     });
     Ok(related.collect())
 }
@@ -45,14 +46,15 @@ fn slot_of(task: &PostgresTask, earlier: &Predecessor) -> String {
     SourceNames::new(task, &ShardId { task: earlier.task.clone(), index: 0 }).slot
 }
 
-/// Fails if the task's server appears to be a copy of the one on which `earlier` wrote `record`.
+/// Fails if the task's server appears to be a copy of `recorded`, on which `earlier` wrote
+/// `record`.
 pub(crate) async fn check_same_server(
     task: &PostgresTask,
     earlier: &Predecessor,
     record: &PositionRecord,
+    recorded: &SourceIdentity,
 ) -> Result<(), Fault> {
-    let (position, recorded) =
-        record.postgres.clone().zip(source_of(record)).ok_or_else(|| invalid("has no position"))?;
+    let position = record.postgres.clone().ok_or_else(|| invalid("has no position"))?;
     let position = PgPosition::try_from(position).map_err(invalid)?;
     let hosts = SourceConnector::new(&task.source, APPLICATION_NAME)?.writable().await?;
     let Primary { source, sql, .. } = Primary::select(hosts, Some(&position)).await?;
@@ -64,7 +66,7 @@ pub(crate) async fn check_same_server(
         server: &server,
         history: &history,
         slot: slot.as_ref().filter(|slot| slot.database == task.source.database),
-        has_same_host: current.shares_host_with(&recorded),
+        has_same_host: current.shares_host_with(recorded),
         expects_slot_loss: task.source.on_slot_loss == OnSlotLoss::Repair,
     };
     let Some(sign) = candidate.sign_of_copy(&position) else { return Ok(()) };

@@ -18,7 +18,7 @@ use tidewire_cdc::tables::objects::{self, ListedTable, ResolvedTable, TopicNames
 use tidewire_cdc::values::facts::{SlotOwner, SourcePrecheck};
 use tidewire_delivery::facts::{KafkaRelease, OtherTask, TargetPrecheck};
 use tidewire_delivery::precheck::owners::PlannedOutput;
-use tidewire_delivery::writers::SourceIdentity;
+use tidewire_delivery::shard_record::SourceIdentity;
 use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::precheck::CONNECT_TIMEOUT;
 use tidewire_kafka::topics::KafkaAdmin;

@@ -5,7 +5,7 @@ use tidewire_copy::selected_topics;
 use tidewire_delivery::facts::{KafkaRelease, OtherTask};
 use tidewire_delivery::precheck::earlier_position::unreadable;
 use tidewire_delivery::precheck::owners::PlannedOutput;
-use tidewire_delivery::writers::SourceIdentity;
+use tidewire_delivery::shard_record::SourceIdentity;
 use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::precheck::{CONNECT_TIMEOUT, inspect_copy};
 use tidewire_proto::convert::ConvertError;

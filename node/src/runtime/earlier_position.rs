@@ -10,16 +10,17 @@ use std::time::{Duration, Instant};
 use tidewire_delivery::precheck::PrecheckFinding;
 use tidewire_delivery::precheck::earlier_position::{EarlierPosition, Successor, unreadable};
 use tidewire_delivery::precheck::owners::{self, PlannedOutput};
+use tidewire_delivery::shard_record::ShardRecord;
 use tidewire_delivery::writers::WritingShards;
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::{IsolationLevel, KafkaSettings};
 use tidewire_shared::documents::spec::{Delivery, KafkaTarget, Limits};
 use tidewire_shared::status::precheck::CheckItem;
-use tidewire_shared::{ClusterId, Fault, RetryClass, TaskId, WallTime};
+use tidewire_shared::{ClusterId, Fault, RetryClass, TaskId};
 
 use super::blocking::blocking;
-use super::positions::{StoredPosition, entry, parse_key};
-use super::writers::PositionsScan;
+use super::positions::{StoredPosition, entry};
+use super::positions_scan::{PositionsScan, decode_positions};
 
 /// Time allowed for the search. It outlasts a transaction that a dead node left open, and ends
 /// before the leader gives up on the precheck.
@@ -32,6 +33,14 @@ pub(crate) struct TaskOrigin<'a> {
     /// When the cluster was last restored, or 0.
     pub(crate) restored_at_ms: i64,
     pub(crate) task: &'a TaskId,
+}
+
+impl TaskOrigin<'_> {
+    fn is_orphaned(&self, record: &ShardRecord) -> bool {
+        let predates_restore =
+            record.shard.task != *self.task && record.lineage.restored_at_ms != self.restored_at_ms;
+        (record.cluster != *self.cluster || predates_restore) && !record.is_deleted
+    }
 }
 
 /// The part of a precheck that needs the position records of other tasks.
@@ -78,7 +87,7 @@ impl<P: StoredPosition, S: Successor<Position = P>> PositionSearch<'_, S> {
 
         let writers = WritingShards::new(scan.writers()?, self.origin.cluster, self.origin.task);
         let predecessors = self.predecessors(&scan.records)?.into_iter();
-        let predecessors: Vec<_> = predecessors.map(|earlier| earlier.shard).collect();
+        let predecessors: Vec<_> = predecessors.map(|earlier| earlier.record.shard).collect();
         owners::merge(items, self.output.check(&writers, &predecessors));
         if let Some(task) = &self.successor {
             items.push(task.check(&self.committed_predecessors(scan, deadline).await?));
@@ -86,15 +95,26 @@ impl<P: StoredPosition, S: Successor<Position = P>> PositionSearch<'_, S> {
         Ok(())
     }
 
-    /// Decodes a scanned record if it is a position of a predecessor, an earlier task that
-    /// `successor` follows.
-    fn predecessor(&self, record: &ScannedPosition) -> Result<Option<EarlierPosition<P>>, Fault> {
-        let Some(task) = &self.successor else { return Ok(None) };
-        Ok(decode(self.origin, record)?.filter(|earlier| task.follows(earlier)))
-    }
-
-    fn predecessors(&self, records: &[ScannedPosition]) -> Result<Vec<EarlierPosition<P>>, Fault> {
-        records.iter().filter_map(|record| self.predecessor(record).transpose()).collect()
+    /// Returns the positions of the predecessors, the earlier tasks that `successor` follows.
+    fn predecessors(&self, scanned: &[ScannedPosition]) -> Result<Vec<EarlierPosition<P>>, Fault> {
+        let Some(task) = &self.successor else { return Ok(Vec::new()) };
+        let mut found = Vec::new();
+        for decoded in decode_positions(scanned) {
+            let (record, stored) = decoded?;
+            if !P::is_in(&stored) {
+                continue;
+            }
+            let position = match entry(stored, &record.shard.position_key(&record.cluster)) {
+                Err(_) if record.is_deleted => continue,
+                entry => entry?.position,
+            };
+            let orphaned = self.origin.is_orphaned(&record);
+            let earlier = EarlierPosition { record, orphaned, position };
+            if task.follows(&earlier) {
+                found.push(earlier);
+            }
+        }
+        Ok(found)
     }
 
     /// Returns the committed positions of the task's predecessors. Only the partitions that hold an
@@ -106,12 +126,8 @@ impl<P: StoredPosition, S: Successor<Position = P>> PositionSearch<'_, S> {
         deadline: Instant,
     ) -> Result<Vec<EarlierPosition<P>>, Fault> {
         let PositionsScan { positions, mut records } = uncommitted;
-        let mut with_orphans = BTreeSet::new();
-        for record in &records {
-            if self.predecessor(record)?.is_some_and(|earlier| earlier.orphaned) {
-                with_orphans.insert(record.partition);
-            }
-        }
+        let orphans = self.predecessors(&records)?.into_iter().filter(|earlier| earlier.orphaned);
+        let with_orphans: BTreeSet<_> = orphans.map(|earlier| earlier.record.partition).collect();
         if !with_orphans.is_empty() {
             records.retain(|record| !with_orphans.contains(&record.partition));
             let partitions: Vec<_> = with_orphans.into_iter().collect();
@@ -121,33 +137,4 @@ impl<P: StoredPosition, S: Successor<Position = P>> PositionSearch<'_, S> {
         }
         self.predecessors(&records)
     }
-}
-
-/// Decodes a scanned record. Returns `None` for anything but a position of this task kind.
-fn decode<P: StoredPosition>(
-    origin: TaskOrigin<'_>,
-    scanned: &ScannedPosition,
-) -> Result<Option<EarlierPosition<P>>, Fault> {
-    let Some((cluster, shard)) = parse_key(&scanned.key) else { return Ok(None) };
-    let Some(record) = scanned.readable_record()? else { return Ok(None) };
-    let task_name = record.task_name.clone();
-    let written_at = WallTime::from_millis(record.written_at_ms);
-    let predates_restore = shard.task != *origin.task
-        && record.lineage.unwrap_or_default().restored_at_ms != origin.restored_at_ms;
-    if !P::is_in(&record) {
-        return Ok(None);
-    }
-    let entry = match entry(record, &scanned.key) {
-        Err(_) if scanned.deleted => return Ok(None),
-        entry => entry?,
-    };
-    Ok(Some(EarlierPosition {
-        orphaned: (cluster != *origin.cluster || predates_restore) && !scanned.deleted,
-        cluster,
-        shard,
-        task_name,
-        written_at,
-        topics: entry.topics,
-        position: entry.position,
-    }))
 }

@@ -4,20 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_delivery::lineage::{ClusterLineage, LineageCheck, PriorRecord};
-use tidewire_kafka::positions::ScannedPosition;
-use tidewire_kafka::{IsolationLevel, PositionsTopic};
-use tidewire_proto::position::v1 as pb;
+use tidewire_delivery::lineage::LineageCheck;
+use tidewire_delivery::shard_record::ShardRecord;
+use tidewire_kafka::PositionsTopic;
 use tidewire_shared::{ClusterId, Fault, ShardRank};
 use tokio::sync::Mutex;
 
 use super::assignment::ShardAssignment;
 use super::blocking::blocking;
-use super::positions::parse_key;
+use super::positions_scan::{PositionsScan, SCAN_TIMEOUT, decode_positions, lineage_of};
 use super::target::{TargetSide, step_out_of_order};
 
-/// Time allowed for reading a whole positions topic.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the result of a scan is reused.
 const SCAN_REUSE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -30,7 +27,7 @@ type LatestScan = Arc<Mutex<Option<Scan>>>;
 
 struct Scan {
     finished: Instant,
-    records: Arc<[PriorRecord]>,
+    records: Arc<[ShardRecord]>,
 }
 
 /// Checks the lineage of a node's shards. They all start together after a restore, so they share
@@ -48,7 +45,7 @@ impl LineageChecker {
         cluster: &ClusterId,
         target: &TargetSide,
     ) -> Result<(), Fault> {
-        let lineage = from_wire(assignment.lineage);
+        let lineage = lineage_of(assignment.lineage);
         let positions = target.positions.as_ref().ok_or_else(step_out_of_order)?;
         let shard = &assignment.shard;
         let ShardRank { number, count } = assignment.rank;
@@ -73,7 +70,7 @@ impl LineageChecker {
             acknowledged: &assignment.acknowledged,
         };
 
-        let recorded_lineage = target.latest_record().map(|record| from_wire(record.lineage));
+        let recorded_lineage = target.latest_record().map(|record| lineage_of(record.lineage));
         let needs_prior_records = check.check_own_record(recorded_lineage)?;
         if !needs_prior_records {
             return Ok(());
@@ -89,7 +86,7 @@ impl LineageChecker {
         key: ScanKey,
         cluster: &ClusterId,
         positions: PositionsTopic,
-    ) -> Result<Arc<[PriorRecord]>, Fault> {
+    ) -> Result<Arc<[ShardRecord]>, Fault> {
         let (_, restored_at_ms) = key;
         let latest = Arc::clone(self.scans.lock().await.entry(key).or_default());
         let mut latest = latest.lock().await;
@@ -98,42 +95,19 @@ impl LineageChecker {
         {
             return Ok(Arc::clone(&scan.records));
         }
-        // Read uncommitted records too: an aborted record also proves a change, and open
-        // transactions then cause no wait.
-        let scanned = blocking(move || {
-            let partitions: Vec<_> = (0..positions.facts().partitions).collect();
-            positions.scan(&partitions, IsolationLevel::Uncommitted, Instant::now() + SCAN_TIMEOUT)
-        });
+        let scan = blocking(move || PositionsScan::of(positions, Instant::now() + SCAN_TIMEOUT));
+        let scan = scan.await?;
+        let prefix = format!("{cluster}/");
+        let own = scan.records.iter().filter(|scanned| scanned.key.starts_with(&prefix));
         let mut records = Vec::new();
-        for position in scanned.await? {
-            records.extend(decode(cluster, &position)?);
+        for decoded in decode_positions(own) {
+            let (record, _) = decoded?;
+            if record.lineage.restored_at_ms != restored_at_ms {
+                records.push(record);
+            }
         }
-        records.retain(|record| record.lineage.restored_at_ms != restored_at_ms);
         let records = Arc::<[_]>::from(records);
         *latest = Some(Scan { finished: Instant::now(), records: Arc::clone(&records) });
         Ok(records)
     }
-}
-
-/// Decodes a scanned record. Returns `None` for anything but a position record of this cluster.
-fn decode(
-    own_cluster: &ClusterId,
-    scanned: &ScannedPosition,
-) -> Result<Option<PriorRecord>, Fault> {
-    let key = parse_key(&scanned.key).filter(|(cluster, _)| cluster == own_cluster);
-    let Some((_, shard)) = key else { return Ok(None) };
-    Ok(scanned.readable_record()?.map(|record| PriorRecord {
-        shard,
-        task_name: record.task_name,
-        lineage: from_wire(record.lineage),
-        partition: scanned.partition,
-        topics: record.topics.into_iter().map(|pin| pin.name).collect(),
-        deleted: scanned.deleted,
-    }))
-}
-
-pub(crate) fn from_wire(lineage: Option<pb::Lineage>) -> ClusterLineage {
-    let pb::Lineage { restored_at_ms, task_created_at_ms, revision, shard_count, .. } =
-        lineage.unwrap_or_default();
-    ClusterLineage { restored_at_ms, task_created_at_ms, revision, shard_count }
 }

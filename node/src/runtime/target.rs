@@ -35,12 +35,12 @@ use super::positions::{
     DetailLog, PositionWriter, StoredPosition, WriterProvenance, entry, report as report_position,
     standalone_record, tables_of,
 };
+use super::positions_scan::written_topic;
 use super::sink::{FencedSink, LeasedSink, Sink};
 use super::spare_producer::{IdleProducer, ProducerOrigin, SpareProducer};
 use super::startup::StartupProgress;
 use super::target_logs::TARGET_LOGS;
 use super::telemetry::ShardTelemetry;
-use super::writers::written_topic;
 use crate::lease::Lease;
 
 /// Timeout of one broker request, after which the supervisor retries.

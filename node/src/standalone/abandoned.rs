@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use tidewire_cdc::values::facts::{HostFacts, ServerFacts};
-use tidewire_delivery::writers::{SourceIdentity, WritingShard};
+use tidewire_delivery::shard_record::{ShardRecord, SourceIdentity};
 use tidewire_kafka::KafkaSettings;
 use tidewire_postgres::hosts::HostConnections;
 use tidewire_postgres::{SourceConnector, Sql, server};
@@ -13,7 +13,7 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskSpec};
 
 use crate::cdc::succession::APPLICATION_NAME;
 use crate::runtime::blocking::blocking;
-use crate::runtime::writers::{PositionsScan, SCAN_TIMEOUT};
+use crate::runtime::positions_scan::{PositionsScan, SCAN_TIMEOUT};
 
 /// A slot that no task of this cluster reads or would drop.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ pub async fn abandoned_slots(
 
 /// Returns the shards that have position records in the targets of the exactly_once `specs`. Reads
 /// each list of brokers once.
-async fn read_writers(specs: &[TaskSpec]) -> Result<Vec<WritingShard>, Fault> {
+async fn read_writers(specs: &[TaskSpec]) -> Result<Vec<ShardRecord>, Fault> {
     let mut writers = Vec::new();
     let mut brokers = BTreeSet::new();
     for spec in specs.iter().filter(|spec| spec.delivery() == Delivery::ExactlyOnce) {
@@ -105,7 +105,7 @@ async fn read_writers(specs: &[TaskSpec]) -> Result<Vec<WritingShard>, Fault> {
     Ok(writers)
 }
 
-fn fault(writer: &WritingShard, state: &str) -> Fault {
+fn fault(writer: &ShardRecord, state: &str) -> Fault {
     let slot = writer.shard.slot_name();
     let message = format!("{state}; it belongs to {writer}, which these files do not declare");
     let drop = Remedy::from("if that task runs nowhere else and is not needed, drop its objects")

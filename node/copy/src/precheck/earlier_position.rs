@@ -47,7 +47,7 @@ impl<'a> CopySuccessor<'a> {
         let target = self.facts.target.topic(&topic.target)?;
         let matches = !position.id.differs_from(topic.source.id)
             && position.target.as_ref().is_none_or(|name| *name == topic.target)
-            && earlier.wrote_to(&topic.target, target.id);
+            && earlier.record.has_topic(&topic.target, target.id);
         matches.then_some(position)
     }
 
@@ -80,17 +80,19 @@ impl Successor for CopySuccessor<'_> {
                 .iter()
                 .filter_map(|earlier| Some((earlier, self.position_in(topic, earlier)?)))
                 .collect();
-            let latest =
-                shards.iter().map(|(earlier, _)| *earlier).max_by_key(|earlier| earlier.written_at);
+            let latest = shards
+                .iter()
+                .map(|(earlier, _)| *earlier)
+                .max_by_key(|earlier| earlier.record.written_at);
             let Some(latest) = latest.filter(|latest| latest.orphaned) else { continue };
 
-            shards.retain(|(earlier, _)| earlier.shard.task == latest.shard.task);
+            shards.retain(|(earlier, _)| earlier.record.shard.task == latest.record.shard.task);
             // Resharding leaves the records of replaced shards behind, under lower indexes.
-            shards.sort_by_key(|(earlier, _)| earlier.shard.index);
+            shards.sort_by_key(|(earlier, _)| earlier.record.shard.index);
             for (partition, at) in shards.iter().flat_map(|(_, position)| &position.partitions) {
                 offsets.entry(&topic.source.name).or_default().insert(*partition, at.next);
             }
-            authors.insert(latest.author());
+            authors.insert(latest.record.author());
             topic_count += 1;
         }
 

@@ -4,6 +4,7 @@
 use std::sync::LazyLock;
 
 use super::*;
+use crate::shard_record::tests::writer;
 
 const BEFORE: ClusterLineage =
     ClusterLineage { restored_at_ms: 0, task_created_at_ms: 10, revision: 4, shard_count: 2 };
@@ -11,15 +12,9 @@ const AFTER: ClusterLineage = ClusterLineage { restored_at_ms: 30, ..BEFORE };
 
 static SHARD: LazyLock<ShardId> = LazyLock::new(|| record("ours", 2, BEFORE).shard);
 
-fn record(task: &str, index: u32, lineage: ClusterLineage) -> PriorRecord {
-    PriorRecord {
-        shard: ShardId { task: task.parse().unwrap(), index },
-        task_name: task.to_owned(),
-        lineage,
-        partition: index,
-        topics: vec!["orders".to_owned()],
-        deleted: false,
-    }
+fn record(task: &str, index: u32, lineage: ClusterLineage) -> ShardRecord {
+    let shard = ShardId { task: task.parse().unwrap(), index };
+    ShardRecord { shard, lineage, partition: index, ..writer("here", task, 1, &["orders"]) }
 }
 
 fn check(acknowledged: &[Acknowledgement]) -> LineageCheck<'_> {
@@ -64,7 +59,7 @@ fn unchanged_task_continues() {
         record("ours", 2, BEFORE),
         record("ours", 3, ClusterLineage::default()),
         record("neighbour", 9, ClusterLineage { revision: 8, ..BEFORE }),
-        PriorRecord { topics: vec!["other".to_owned()], ..created_later },
+        ShardRecord { topics: writer("here", "later", 1, &["other"]).topics, ..created_later },
     ];
     assert_eq!(check(&[]).check_prior_records(&records), Ok(()));
 }
@@ -72,10 +67,10 @@ fn unchanged_task_continues() {
 #[test]
 fn changes_after_the_backup_stop_the_task() {
     let cases = [
-        (PriorRecord { deleted: true, ..record("ours", 3, BEFORE) }, "deleted", false),
+        (ShardRecord { is_deleted: true, ..record("ours", 3, BEFORE) }, "deleted", false),
         (record("ours", 4, ClusterLineage::default()), "resharded", false),
         (record("ours", 3, ClusterLineage { shard_count: 3, ..BEFORE }), "resharded", false),
-        (PriorRecord { partition: 7, ..record("ours", 2, BEFORE) }, "resharded", false),
+        (ShardRecord { partition: 7, ..record("ours", 2, BEFORE) }, "resharded", false),
         (record("ours", 3, ClusterLineage { revision: 5, ..BEFORE }), "revision 5", true),
         (
             record("next", 0, ClusterLineage { task_created_at_ms: 21, ..BEFORE }),

@@ -8,10 +8,10 @@
 //! from a backup. The check passes once the document starts where that task stopped.
 
 use tidewire_shared::status::precheck::CheckItem;
-use tidewire_shared::{ClusterId, Fault, Remedy, ShardId, TopicId, WallTime};
+use tidewire_shared::{Fault, Remedy};
 
 use super::PrecheckFinding;
-use crate::startup::TopicPin;
+use crate::shard_record::ShardRecord;
 
 /// The name of the report item.
 pub const ITEM: &str = "earlier_position";
@@ -28,36 +28,16 @@ pub fn or_restart_dev(remedy: Remedy) -> Remedy {
     Remedy::run(text, "tidewire dev --dir DIR").or(remedy)
 }
 
-/// The last position record of one shard in the target's positions topic.
+/// The last position of one shard in the target's positions topic.
 #[derive(Clone, Debug)]
 pub struct EarlierPosition<P> {
-    /// The cluster that wrote the record.
-    pub cluster: ClusterId,
-    /// The shard that wrote the record.
-    pub shard: ShardId,
-    /// The name of the shard's task.
-    pub task_name: String,
-    /// When the record was written.
-    pub written_at: WallTime,
+    /// The record that holds it.
+    pub record: ShardRecord,
     /// Whether the task was not deleted, and the record is from another cluster or predates a
     /// restore.
     pub orphaned: bool,
-    /// The shard's target topics.
-    pub topics: Vec<TopicPin>,
     /// The shard's position in its source.
     pub position: P,
-}
-
-impl<P> EarlierPosition<P> {
-    /// Whether the shard wrote to this topic, and not to an earlier one of the same name.
-    pub fn wrote_to(&self, topic: &str, id: TopicId) -> bool {
-        self.topics.iter().any(|pin| pin.name == topic && !pin.id.differs_from(id))
-    }
-
-    /// Names the shard's task and cluster, for a message.
-    pub fn author(&self) -> String {
-        format!("task {} of cluster {}", self.task_name, self.cluster)
-    }
 }
 
 /// A task that has not started yet and may have predecessors.

@@ -8,7 +8,8 @@ use tidewire_shared::{Fault, Remedy, ShardId, TopicId};
 
 use super::topics::collision_finding;
 use super::{PrecheckFinding, lines, listed};
-use crate::writers::{SourceIdentity, WritingShard, WritingShards};
+use crate::shard_record::{ShardRecord, SourceIdentity};
+use crate::writers::WritingShards;
 
 /// What a task is about to write.
 #[derive(Clone, Debug)]
@@ -84,14 +85,14 @@ impl PlannedOutput {
     /// Whether `other` may read from the same source. A physical copy of a database has the same
     /// system identifier, so a database on other hosts counts only if this task uses the slot of
     /// `other`.
-    fn has_same_source_as(&self, other: &WritingShard) -> bool {
+    fn has_same_source_as(&self, other: &ShardRecord) -> bool {
         !self.source.differs_from(&other.source)
             && (self.source.shares_host_with(&other.source) != Some(false)
                 || self.slot == Some(other.shard.slot_name()))
     }
 
     /// Whether `other` is a deleted task of a database, whose slot this task does not continue.
-    fn misses_changes_after(&self, other: &WritingShard) -> bool {
+    fn misses_changes_after(&self, other: &ShardRecord) -> bool {
         other.is_deleted
             && matches!(self.source, SourceIdentity::Postgres { .. })
             && self.slot != Some(other.shard.slot_name())
@@ -99,7 +100,7 @@ impl PlannedOutput {
 
     /// Returns the task's topics that `other` has written to, and that the task has not written to
     /// yet.
-    fn new_topics_of(&self, other: &WritingShard, writers: &WritingShards) -> Vec<String> {
+    fn new_topics_of(&self, other: &ShardRecord, writers: &WritingShards) -> Vec<String> {
         let shared = self.topics.iter().filter(|(name, id)| {
             other.has_topic(name, *id) && !writers.own.iter().any(|own| own.has_topic(name, *id))
         });
@@ -109,7 +110,7 @@ impl PlannedOutput {
     /// Returns the topic patterns that the task shares with `other`, because two databases of one
     /// name get the same tables sooner or later. Returns none once the task has written a position,
     /// so this stops only a new task.
-    fn new_patterns_of(&self, other: &WritingShard, writers: &WritingShards) -> Vec<String> {
+    fn new_patterns_of(&self, other: &ShardRecord, writers: &WritingShards) -> Vec<String> {
         if !writers.own.is_empty() {
             return Vec::new();
         }
@@ -161,7 +162,8 @@ mod tests {
     use CheckResult::{Fail, Pass, Warn};
 
     use super::*;
-    use crate::writers::tests::{ID, database, writer, writers};
+    use crate::shard_record::tests::{ID, database, writer};
+    use crate::writers::tests::writers;
 
     #[test]
     fn only_a_new_topic_or_pattern_of_another_cluster_is_refused() {
@@ -174,7 +176,7 @@ mod tests {
         let other = writer("there", "other", 2, &["t"]);
         let lost = writer("there", "lost", 1, &["t"]);
         let predecessors = [lost.shard.clone()];
-        let without_tables = WritingShard {
+        let without_tables = ShardRecord {
             topic_patterns: output.topic_patterns.clone(),
             ..writer("there", "other", 2, &[])
         };
@@ -183,14 +185,14 @@ mod tests {
             ("the same pattern", vec![without_tables], Fail),
             (
                 "a physical copy",
-                vec![WritingShard { source: database(1, "db2:5432"), ..lost.clone() }],
+                vec![ShardRecord { source: database(1, "db2:5432"), ..lost.clone() }],
                 Fail,
             ),
             ("the same database", vec![writer("there", "other", 1, &["t"])], Fail),
             ("a predecessor", vec![lost], Pass),
             ("other topics", vec![writer("there", "other", 2, &["u"])], Pass),
             ("already shared", vec![other.clone(), writer("here", "own", 1, &["t"])], Pass),
-            ("deleted", vec![WritingShard { is_deleted: true, ..other }], Warn),
+            ("deleted", vec![ShardRecord { is_deleted: true, ..other }], Warn),
             ("terminated", vec![writer("here", "other", 2, &["t"])], Warn),
         ];
         for (case, all, expected) in cases {

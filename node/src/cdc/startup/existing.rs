@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_delivery::writers::WrittenTopic;
+use tidewire_delivery::shard_record::WrittenTopic;
 use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_shared::{Fault, RetryClass};

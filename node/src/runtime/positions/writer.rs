@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use prost::Message;
+use tidewire_delivery::shard_record::WrittenTopic;
 use tidewire_delivery::startup::{PositionEntry, TopicPin};
-use tidewire_delivery::writers::WrittenTopic;
 use tidewire_kafka::positions::{PartKind, pin_part};
 use tidewire_kafka::{ProducerRecord, SendOutcome, TopicHandle, TransactionalClient};
 use tidewire_proto::position::v1 as pb;

@@ -34,17 +34,19 @@ impl Successor for CdcSuccessor<'_> {
         let mut topics =
             self.target.existing_topics().filter(|topic| !self.is_auxiliary(&topic.name));
         earlier.position.system_id == self.source.server.system_id
-            && (earlier.task_name == self.spec.name.as_str() || self.has_slot_of(&earlier.shard))
-            && topics.any(|topic| earlier.wrote_to(&topic.name, topic.id))
+            && (earlier.record.task_name == self.spec.name.as_str()
+                || self.has_slot_of(&earlier.record.shard))
+            && topics.any(|topic| earlier.record.has_topic(&topic.name, topic.id))
     }
 
     fn check(&self, predecessors: &[Earlier]) -> CheckItem {
-        let latest = predecessors.iter().max_by_key(|earlier| earlier.written_at);
+        let latest = predecessors.iter().max_by_key(|earlier| earlier.record.written_at);
         let Some(latest) = latest.filter(|latest| latest.orphaned) else {
             return PrecheckFinding::pass(NONE_FOUND).item(ITEM);
         };
 
-        let found = format!("{} has delivered up to {}", latest.author(), latest.position.lsn);
+        let found =
+            format!("{} has delivered up to {}", latest.record.author(), latest.position.lsn);
         if self.starts_at(&latest.position) {
             return match latest.position.inside {
                 None => PrecheckFinding::pass(format!("{found}; this task continues from there")),
@@ -62,11 +64,12 @@ impl Successor for CdcSuccessor<'_> {
         }
 
         // The latest predecessor may itself have taken over the slot of an earlier one.
-        let with_slot = predecessors.iter().filter(|earlier| self.has_slot_of(&earlier.shard));
-        let creator = with_slot.max_by_key(|earlier| earlier.written_at).unwrap_or(latest);
+        let with_slot =
+            predecessors.iter().filter(|earlier| self.has_slot_of(&earlier.record.shard));
+        let creator = with_slot.max_by_key(|earlier| earlier.record.written_at).unwrap_or(latest);
         let message =
             "this task does not continue from there, so changes would be skipped or repeated";
-        PrecheckFinding::fail(found, message, self.remedy(&latest.position, &creator.shard))
+        PrecheckFinding::fail(found, message, self.remedy(&latest.position, &creator.record.shard))
             .overridable()
             .item(ITEM)
     }

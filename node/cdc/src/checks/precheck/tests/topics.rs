@@ -2,7 +2,7 @@
 
 use tidewire_delivery::facts::PartitionHealth;
 use tidewire_delivery::precheck::earlier_position::{EarlierPosition, Successor};
-use tidewire_delivery::startup::TopicPin;
+use tidewire_delivery::shard_record::{ShardRecord, SourceIdentity, WrittenTopic};
 use tidewire_shared::documents::spec::{
     BadRecord, CreateTopics, RecordKey, SaslMechanism, SecurityProtocol, TopicRewrite,
 };
@@ -255,12 +255,27 @@ fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor(check: &
     let task = CdcSuccessor { spec: &spec, source: &source, target: &target };
     let changed = |change: fn(&mut EarlierPosition<PgPosition>)| {
         let mut earlier = EarlierPosition {
-            cluster: "lost".parse().unwrap(),
-            shard: ShardId { task: "old".parse().unwrap(), index: 0 },
-            task_name: spec.name.to_string(),
-            written_at: WallTime::from_millis(1),
+            record: ShardRecord {
+                cluster: "lost".parse().unwrap(),
+                shard: ShardId { task: "old".parse().unwrap(), index: 0 },
+                task_name: spec.name.to_string(),
+                node: "local".into(),
+                source: SourceIdentity::Postgres {
+                    system_id: source.server.system_id,
+                    database: String::new(),
+                    hosts: Vec::new(),
+                },
+                topics: [("orders".into(), WrittenTopic { id: topic().id, ..<_>::default() })]
+                    .into(),
+                topic_patterns: Vec::new(),
+                lineage: Default::default(),
+                output_digest: 0,
+                partition: 0,
+                serial: 9,
+                written_at: WallTime::from_millis(1),
+                is_deleted: false,
+            },
             orphaned: true,
-            topics: vec![TopicPin { name: "orders".into(), id: topic().id, partitions: 4 }],
             position: PgPosition {
                 system_id: source.server.system_id,
                 timeline: 1,
@@ -282,8 +297,10 @@ fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor(check: &
     };
     assert!(task.follows(&changed(|_| {})));
     assert!(!task.follows(&changed(|other_server| other_server.position.system_id += 1)));
-    assert!(!task.follows(&changed(|recreated_topic| recreated_topic.topics[0].id.0 += 1)));
-    let renamed = changed(|earlier| earlier.task_name.push('2'));
+    assert!(!task.follows(&changed(|recreated_topic| {
+        recreated_topic.record.topics.get_mut("orders").unwrap().id.0 += 1
+    })));
+    let renamed = changed(|earlier| earlier.record.task_name.push('2'));
     assert!(!task.follows(&renamed));
     let mut with_slot = source.clone();
     with_slot.environment.other_slots.push("tidewire_old".into());
@@ -292,7 +309,8 @@ fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor(check: &
 
     check.record(task.check(&[changed(|_| {})]), Overridable);
     check.record(task_with_slot.check(&[changed(|_| {})]), Overridable);
-    let own =
-        changed(|later| (later.written_at, later.orphaned) = (WallTime::from_millis(2), false));
+    let own = changed(|later| {
+        (later.record.written_at, later.orphaned) = (WallTime::from_millis(2), false)
+    });
     check.record(task.check(&[own, changed(|_| {})]), Pass);
 }
