@@ -21,7 +21,7 @@ pub use catalog::{
     PositionDetails, catalog_key, close_detail_ranges, open_detail_range, restriction_key,
     schema_key,
 };
-pub use parts::{PartKind, PositionParts, parse_part_key, part_key, pin_part};
+pub use parts::{PartKind, PartsCollector, PositionParts, parse_part_key, part_key, pin_part};
 use prost::Message;
 pub use read::PositionRead;
 pub use scan::ScannedPosition;

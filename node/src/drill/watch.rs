@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use tidewire_kafka::positions::PositionParts;
+use tidewire_kafka::positions::{PartsCollector, PositionParts};
 use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{
@@ -74,8 +74,7 @@ struct WatchedShard {
     key: String,
     /// Offset of the first position record after `initial`.
     positions_from: i64,
-    /// The parts of the last position that was read, if it is split.
-    parts: PositionParts,
+    parts: PartsCollector,
     /// The position when the watch was opened.
     initial: ShardPosition,
     /// The position when the fault was injected.
@@ -307,9 +306,9 @@ impl WatchedShard {
         let initial = position(&key, record)?;
         Ok(Self {
             number,
+            parts: PartsCollector::after(&key, parts),
             key,
             positions_from,
-            parts,
             begin: initial.clone(),
             chain: PositionChain::new(initial.clone()),
             pauses: PauseTracker::default(),
@@ -324,16 +323,13 @@ impl WatchedShard {
             return Ok(());
         }
         let Some(key) = record.key.and_then(|key| str::from_utf8(key).ok()) else { return Ok(()) };
-        match positions::parse_part_key(key) {
-            Some((position_key, name)) if position_key == self.key => {
-                self.parts.load(name, record.value.map(<[u8]>::to_vec));
-            }
-            None if key == self.key => {
-                let joined = self.parts.join(decode(key, record.value.unwrap_or_default())?);
-                let joined = joined.map_err(|error| unverifiable(key, error))?;
-                self.chain.push(position(key, joined)?);
-            }
-            _ => {}
+        if key.starts_with(&self.key) {
+            self.parts.accept(key, record.value);
+        }
+        if key == self.key {
+            let stored = decode(key, record.value.unwrap_or_default())?;
+            let joined = self.parts.parts_of(key).join(stored);
+            self.chain.push(position(key, joined.map_err(|error| unverifiable(key, error))?)?);
         }
         Ok(())
     }

@@ -176,6 +176,44 @@ impl PositionParts {
     }
 }
 
+/// Collects the parts of positions from the records of the positions topic, in the order of the log.
+///
+/// A read can end between the parts of a transaction and its position record. A part therefore
+/// counts only once that record follows. A deleted position keeps the parts of its last record.
+#[derive(Debug, Default)]
+pub struct PartsCollector {
+    /// The parts of the last record of each position, by its key.
+    parts: BTreeMap<String, PositionParts>,
+    /// The parts that follow that record, by name. `None` is a tombstone.
+    later: BTreeMap<String, BTreeMap<String, Option<Vec<u8>>>>,
+}
+
+impl PartsCollector {
+    /// Continues after a record of the position `key`, which had these parts.
+    #[must_use]
+    pub fn after(key: &str, parts: PositionParts) -> Self {
+        Self { parts: BTreeMap::from([(key.to_owned(), parts)]), later: BTreeMap::new() }
+    }
+
+    /// Takes the next record, of any kind. `None` is a tombstone.
+    pub fn accept(&mut self, key: &str, value: Option<&[u8]>) {
+        if let Some((position_key, name)) = parse_part_key(key) {
+            let later = self.later.entry(position_key.to_owned()).or_default();
+            later.insert(name.to_owned(), value.map(<[u8]>::to_vec));
+        } else if value.is_some()
+            && let Some(later) = self.later.remove(key)
+        {
+            let parts = self.parts.entry(key.to_owned()).or_default();
+            later.into_iter().for_each(|(name, value)| parts.load(&name, value));
+        }
+    }
+
+    /// Returns the parts of the last record of the position `key`.
+    pub fn parts_of(&mut self, key: &str) -> &mut PositionParts {
+        self.parts.entry(key.to_owned()).or_default()
+    }
+}
+
 fn checksum_of(name: &str, value: &[u8]) -> u64 {
     crc32c::crc32c_append(crc32c::crc32c(name.as_bytes()), value).into()
 }
@@ -183,6 +221,24 @@ fn checksum_of(name: &str, value: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn part_counts_from_its_position_record_until_that_is_replaced() {
+        let mut collector = PartsCollector::default();
+        let mut parts_after = |key: &str, value: Option<&[u8]>| {
+            collector.accept(key, value);
+            collector.parts_of("c/t/0").len()
+        };
+        let value = Some(b"value".as_slice());
+        assert_eq!(parts_after("c/t/0/part/target/a", value), 0);
+        assert_eq!(parts_after("c/t/0/part/target/b", value), 0);
+        assert_eq!(parts_after("c/t/1", value), 0);
+        assert_eq!(parts_after("c/t/0", value), 2);
+        assert_eq!(parts_after("c/t/0/part/target/a", None), 2);
+        assert_eq!(parts_after("c/t/0", value), 1);
+        assert_eq!(parts_after("c/t/0/part/target/b", None), 1);
+        assert_eq!(parts_after("c/t/0", None), 1, "a deleted position keeps its last parts");
+    }
 
     /// The fixture is a split position of release 0.7.0, with one part of each kind that a
     /// PostgreSQL shard has.

@@ -1,7 +1,7 @@
 //! Finds the last position record of every shard, including deleted shards and those of other
 //! clusters.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::read::{PositionsLog, client};
-use super::{PositionParts, PositionsTopic, TOPIC, parse_part_key};
+use super::{PartsCollector, PositionParts, PositionsTopic, TOPIC};
 use crate::config::IsolationLevel;
 use crate::topics::{KafkaAdmin, OffsetSpec};
 
@@ -27,7 +27,7 @@ pub struct ScannedPosition {
     pub partition: u32,
     /// The encoded record.
     pub value: Vec<u8>,
-    /// The last values of its parts, if it is a split position.
+    /// Its parts, if it is a split position.
     pub parts: PositionParts,
     /// Whether a tombstone follows the value. Compaction eventually removes both.
     pub deleted: bool,
@@ -132,43 +132,23 @@ fn last_values(
     deadline: Instant,
 ) -> Result<Vec<ScannedPosition>, Fault> {
     let mut last = BTreeMap::new();
+    let mut collector = PartsCollector::default();
     log.read_to(start, end, deadline, |_, key, value| {
+        let key = String::from_utf8_lossy(key).into_owned();
+        collector.accept(&key, value);
         if let Some(value) = value {
-            last.insert(key.to_vec(), (value.to_vec(), false));
-        } else if let Some((_, deleted)) = last.get_mut(key) {
+            last.insert(key, (value.to_vec(), false));
+        } else if let Some((_, deleted)) = last.get_mut(&key) {
             *deleted = true;
         }
         Ok(())
     })?;
     let scanned = last.into_iter().map(|(key, (value, deleted))| ScannedPosition {
-        key: String::from_utf8_lossy(&key).into_owned(),
+        parts: std::mem::take(collector.parts_of(&key)),
+        key,
         partition: log.partition,
         value,
-        parts: PositionParts::default(),
         deleted,
     });
-    let mut scanned: Vec<_> = scanned.collect();
-    attach_parts(&mut scanned);
-    Ok(scanned)
-}
-
-/// Gives each position its parts. A deleted position also gets its deleted parts.
-fn attach_parts(scanned: &mut [ScannedPosition]) {
-    let deleted = scanned.iter().filter(|record| record.deleted);
-    let deleted: BTreeSet<_> = deleted.map(|record| record.key.as_str()).collect();
-    let mut parts = BTreeMap::<String, PositionParts>::new();
-    for record in &*scanned {
-        if let Some((position_key, name)) = parse_part_key(&record.key)
-            && (!record.deleted || deleted.contains(position_key))
-        {
-            parts
-                .entry(position_key.to_owned())
-                .or_default()
-                .load(name, Some(record.value.clone()));
-        }
-    }
-
-    for position in scanned {
-        position.parts = parts.remove(&position.key).unwrap_or_default();
-    }
+    Ok(scanned.collect())
 }

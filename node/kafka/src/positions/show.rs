@@ -8,7 +8,7 @@ use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::read::{PositionsLog, client, watermarks};
-use super::{PositionParts, TOPIC, parse_part_key, topic};
+use super::{PartsCollector, TOPIC, topic};
 use crate::config::{IsolationLevel, KafkaSettings};
 use crate::topics::KafkaAdmin;
 
@@ -44,10 +44,7 @@ pub fn show(
 
     let committed = client(settings, IsolationLevel::Committed)?;
     let mut shown: BTreeMap<String, ShownPosition> = BTreeMap::new();
-    let mut parts = BTreeMap::<String, PositionParts>::new();
-    // The last stable offset can lie between the parts of a transaction and its position record.
-    // Parts therefore wait here, and move to `parts` when their position record is read.
-    let mut later_parts = BTreeMap::<String, Vec<_>>::new();
+    let mut collector = PartsCollector::default();
     for partition in 0..facts.partitions {
         let native_partition = i32::try_from(partition).unwrap_or(i32::MAX);
         let (low, end) = watermarks(&committed, native_partition, partition, deadline)?;
@@ -57,13 +54,7 @@ pub fn show(
         let log = PositionsLog { client: &committed, partition, native_partition };
         log.read_to(low, end, deadline, |offset, key, value| {
             let key = String::from_utf8_lossy(key).into_owned();
-            if let Some((position_key, name)) = parse_part_key(&key) {
-                let part = (name.to_owned(), value.map(<[u8]>::to_vec));
-                later_parts.entry(position_key.to_owned()).or_default().push(part);
-            }
-            for (name, value) in later_parts.remove(&key).unwrap_or_default() {
-                parts.entry(key.clone()).or_default().load(&name, value);
-            }
+            collector.accept(&key, value);
             match value {
                 // Parts, catalogs, offset maps and commit histories have longer keys.
                 _ if key.split('/').count() > 3 => {}
@@ -85,7 +76,7 @@ pub fn show(
         _ => true,
     });
     let joined = wanted.map(|position| {
-        let parts = parts.remove(&position.key).unwrap_or_default();
+        let parts = collector.parts_of(&position.key);
         let record = position.record.and_then(|record| {
             if !parts.belong_to(&record) {
                 let fault = undecodable(&position.key, "compaction has replaced some of its parts");
