@@ -6,7 +6,7 @@ mod groups;
 
 use std::collections::BTreeSet;
 
-pub use clients::{AclResource, ClusterAcls, acl_findings, retention_finding, setting_differences};
+pub use clients::{ClusterAcls, acl_findings, retention_finding, setting_differences};
 pub use groups::{GroupChecks, share_warning, unsupported_client};
 use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Fault, FaultKind, counted};

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
-pub(crate) use denials::AclTarget;
 pub(crate) use properties::ClientProperties;
 use tidewire_shared::documents::spec::{
     Compression, KafkaSecurity, KafkaSource, KafkaTarget, Sasl, SecurityProtocol,

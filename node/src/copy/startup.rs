@@ -19,7 +19,7 @@ use tidewire_copy::{
 };
 use tidewire_delivery::facts::{ASSUMED_MESSAGE_BYTES, TopicFacts};
 use tidewire_delivery::startup::{PinPolicy, SourceVerdict, StartupFact, StreamStart};
-use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
+use tidewire_kafka::topics::{AclOperation, KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{Idempotence, IsolationLevel, KafkaSettings};
 use tidewire_shared::documents::spec::{
     BadCopyRecord, ExistingData, KafkaStart, KafkaTask, TopicRule,
@@ -331,7 +331,8 @@ fn without_blocks(
     if state.lock().blocks.is_rechecking() {
         let names: Vec<&str> =
             layout.topics_of_shard().map(|topic| topic.target.as_str()).collect();
-        state.block_all(&target.write_denials(&names, REQUEST_TIMEOUT)?);
+        let denials = target.missing_rights(&names, &[AclOperation::Write], REQUEST_TIMEOUT)?;
+        state.block_all(denials.values());
     }
     Ok(state.lock().blocks.apply(layout))
 }

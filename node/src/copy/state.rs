@@ -143,10 +143,10 @@ impl CopyState {
 
     /// Blocks the topics and partitions that `faults` refer to, so that one restart handles all of
     /// these errors.
-    pub(super) fn block_all(&self, faults: &[Fault]) {
+    pub(super) fn block_all<'f>(&self, faults: impl IntoIterator<Item = &'f Fault>) {
         let CopyStateInner { blocks, layout, .. } = &mut *self.lock();
         if let Some(layout) = layout {
-            faults.iter().for_each(|fault| blocks.add(fault, layout));
+            faults.into_iter().for_each(|fault| blocks.add(fault, layout));
         }
     }
 

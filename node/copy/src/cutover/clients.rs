@@ -10,19 +10,11 @@ use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::CutoverFinding;
+use crate::acl_command::{AclResource, grant_command};
 use crate::configs::compacts;
 use crate::facts::{AclOperation, TopicSettings};
 use crate::retention::{CLEANUP_TIMING, LIMITS, shortfalls};
 use crate::{Acl, CopiedTopic};
-
-/// What an ACL applies to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "variants are named after Kafka's resource types")]
-pub enum AclResource {
-    Topic,
-    Group,
-    TransactionalId,
-}
 
 /// The ACLs of one cluster.
 pub type ClusterAcls = BTreeMap<AclResource, Vec<Acl>>;
@@ -120,24 +112,15 @@ fn grants(rule: &Acl, needed: &Acl) -> bool {
 }
 
 fn command(task: &KafkaTask, resource: AclResource, acl: &Acl) -> String {
-    let flag = match resource {
-        AclResource::Topic => "--topic",
-        AclResource::Group => "--group",
-        AclResource::TransactionalId => "--transactional-id",
-    };
-    let host = if acl.host == "*" {
-        String::new()
-    } else {
-        format!(" --allow-host {}", shell_word(&acl.host))
-    };
-    format!(
-        "kafka-acls.sh --bootstrap-server {} --add --allow-principal {}{host} --operation {} {flag} {}{}",
-        task.target.brokers.join(","),
-        shell_word(&acl.principal),
-        acl.operation.as_str(),
-        shell_word(&acl.name),
-        if acl.prefixed { " --resource-pattern-type prefixed" } else { "" }
-    )
+    let mut options = resource.options(&[&acl.name]);
+    if acl.prefixed {
+        options.push_str(" --resource-pattern-type prefixed");
+    }
+    if acl.host != "*" {
+        options.push_str(&format!(" --allow-host {}", shell_word(&acl.host)));
+    }
+    let brokers = task.target.brokers.join(",");
+    grant_command(&brokers, Some(&acl.principal), &[acl.operation.as_str()], &options)
 }
 
 /// Returns a finding if the target topic may remove records that its source must retain. A value

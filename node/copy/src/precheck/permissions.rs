@@ -1,13 +1,12 @@
 //! Checks the task's ACLs on both clusters. Brokers report authorized operations since Kafka 2.3.
 
-use tidewire_delivery::precheck::auth::principal;
 use tidewire_delivery::precheck::combined;
 use tidewire_shared::documents::spec::{ExistingData, KafkaSecurity, KafkaTask};
-use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{FaultKind, Remedy};
 
 use super::clusters::without_settings;
 use super::{CopyContext, PrecheckFinding, count, data, listed, partitions};
+use crate::acl_command::{AclResource, grant_command};
 use crate::facts::AclOperation;
 
 /// Maximum resources in one suggested command. They are listed individually because a pattern would
@@ -30,34 +29,28 @@ impl<'a> AclCommand<'a> {
     }
 
     pub(super) fn allow_on_topics(&self, operations: &[&str], topics: &[String]) -> Remedy {
-        self.allow(operations, "--topic", topics)
+        self.allow(operations, AclResource::Topic, topics)
     }
 
     pub(super) fn allow_on_groups(&self, operations: &[&str], groups: &[String]) -> Remedy {
-        self.allow(operations, "--group", groups)
+        self.allow(operations, AclResource::Group, groups)
     }
 
-    fn allow(&self, operations: &[&str], flag: &str, names: &[String]) -> Remedy {
-        let grants = names.chunks(MAX_RESOURCES).map(|names| {
-            let resources: String =
-                names.iter().map(|name| format!(" {flag} {}", shell_word(name))).collect();
-            self.grant(operations, &resources)
-        });
+    fn allow(&self, operations: &[&str], resource: AclResource, names: &[String]) -> Remedy {
+        let grants = names
+            .chunks(MAX_RESOURCES)
+            .map(|names| self.grant(operations, &resource.options(names)));
         combined(&grants.collect::<Vec<_>>())
     }
 
     pub(super) fn allow_describing_cluster(&self) -> Remedy {
-        self.grant(&["Describe"], " --cluster")
+        self.grant(&["Describe"], "--cluster")
     }
 
     fn grant(&self, operations: &[&str], resources: &str) -> Remedy {
-        let flags: String =
-            operations.iter().map(|operation| format!(" --operation {operation}")).collect();
-        let command = format!(
-            "kafka-acls.sh --bootstrap-server {} --add --allow-principal {}{flags}{resources}",
-            self.brokers.join(","),
-            principal(self.security)
-        );
+        let principal = self.security.principal();
+        let command =
+            grant_command(&self.brokers.join(","), principal.as_deref(), operations, resources);
         Remedy::run(format!("grant the task's user {}", operations.join(", ")), command)
     }
 }

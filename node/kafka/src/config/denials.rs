@@ -1,54 +1,38 @@
 //! The errors and remedies for ACLs that the task's user lacks.
 
-use tidewire_shared::errors::remedy::shell_word;
+use tidewire_copy::acl_command::{AclResource, grant_command};
 use tidewire_shared::{Fault, Remedy};
 
 use super::KafkaSettings;
 
-/// What an ACL is about.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum AclTarget {
-    Topic,
-    Group,
-}
-
-impl AclTarget {
-    /// Returns the word for it, which is also the option of `kafka-acls.sh`.
-    fn noun(self) -> &'static str {
-        match self {
-            Self::Topic => "topic",
-            Self::Group => "group",
-        }
-    }
-}
-
 impl KafkaSettings {
     /// Returns the remedy that grants the task's user these operations on a topic.
     pub(crate) fn grant_remedy(&self, operations: &[&str], topic: &str) -> Remedy {
-        self.grant_on(operations, AclTarget::Topic, &[topic])
+        self.grant_on(operations, AclResource::Topic, &[topic])
     }
 
     /// Returns the remedy that grants the task's user these operations on some topics or groups.
-    pub(crate) fn grant_on(&self, operations: &[&str], kind: AclTarget, names: &[&str]) -> Remedy {
-        let principal = shell_word(self.principal.as_deref().unwrap_or("User:USER"));
-        let noun = kind.noun();
-        let resources: Vec<_> =
-            names.iter().map(|name| format!("--{noun} {}", shell_word(name))).collect();
-        let command = format!(
-            "kafka-acls.sh --bootstrap-server {} --add --allow-principal {principal} --operation {} {}",
-            self.brokers,
-            operations.join(" --operation "),
-            resources.join(" ")
+    pub(crate) fn grant_on(
+        &self,
+        operations: &[&str],
+        kind: AclResource,
+        names: &[&str],
+    ) -> Remedy {
+        let command = grant_command(
+            &self.brokers,
+            self.principal.as_deref(),
+            operations,
+            &kind.options(names),
         );
         let plural = if names.len() == 1 { "" } else { "s" };
-        let text = format!("grant the task's user {} on the {noun}{plural}", operations.join(", "));
+        let text = format!("grant the task's user {} on the {kind}{plural}", operations.join(", "));
         Remedy::run(text, command)
     }
 
     /// Returns the error for a topic or a group on which the task's user lacks these operations.
-    pub(crate) fn lacks_rights(&self, operations: &[&str], kind: AclTarget, name: &str) -> Fault {
-        let object = format!("{} {} {name}", self.side.as_str(), kind.noun());
-        let message = self.describe_denial(operations, &format!("this {}", kind.noun()));
+    pub(crate) fn lacks_rights(&self, operations: &[&str], kind: AclResource, name: &str) -> Fault {
+        let object = format!("{} {kind} {name}", self.side.as_str());
+        let message = self.describe_denial(operations, &format!("this {kind}"));
         let remedy = self.grant_on(operations, kind, &[name]);
         Fault::new(self.side.denied(), object, message).remedy(remedy)
     }

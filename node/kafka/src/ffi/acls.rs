@@ -8,7 +8,7 @@ use rdkafka_sys::{
     rd_kafka_ResourcePatternType_t as Pattern, rd_kafka_ResourceType_t as Resource,
 };
 use tidewire_copy::Acl;
-use tidewire_copy::cutover::AclResource;
+use tidewire_copy::acl_command::AclResource;
 use tidewire_copy::facts::AclOperation;
 
 use super::accessors::{self, AclBindingRef};

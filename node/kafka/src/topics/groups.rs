@@ -5,13 +5,13 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_copy::acl_command::AclResource;
 use tidewire_copy::facts::AclOperation;
 use tidewire_copy::{GroupMembership, PartitionKey};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::group_client::GroupAccess;
 use super::{GroupClient, KafkaAdmin};
-use crate::config::AclTarget;
 use crate::fault::KafkaError;
 use crate::ffi::{ClassicGroupState, ClientKind, NativeClient, PartitionList};
 use crate::side::ClusterSide;
@@ -324,7 +324,7 @@ impl KafkaAdmin {
         let settings = &self.settings;
         let message = settings.describe_denial(&["Read"], "a topic of this group");
         Fault::new(settings.side().denied(), format!("consumer group {group}"), message)
-            .remedy(settings.grant_on(&["Read"], AclTarget::Topic, topics))
+            .remedy(settings.grant_on(&["Read"], AclResource::Topic, topics))
     }
 
     fn group_fault(
@@ -360,7 +360,7 @@ impl KafkaAdmin {
         let is_written =
             self.settings.side() == ClusterSide::Target && operation == AclOperation::Describe;
         let needed = if is_written { AclOperation::Read } else { operation };
-        let denial = self.settings.lacks_rights(&[needed.as_str()], AclTarget::Group, group);
+        let denial = self.settings.lacks_rights(&[needed.as_str()], AclResource::Group, group);
         Fault { object: format!("consumer group {group}"), ..denial }
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_copy::SourceTopic;
+use tidewire_copy::acl_command::AclResource;
 use tidewire_copy::facts::{TopicSetting, TopicSettings};
 use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Fault, RetryClass, TopicId};
 
 use super::{AclOperation, KafkaAdmin, TopicResults, count};
-use crate::config::AclTarget;
 use crate::ffi::{DescribedTopic, MetadataScope, TopicConfig, TopicMetadata};
 use crate::side::ClusterSide;
 
@@ -209,38 +209,19 @@ impl KafkaAdmin {
         Ok(defaults)
     }
 
-    /// Returns an error for each topic to which the brokers say that the user may not write.
+    /// Returns an error for each of the topics on which the user lacks one of the `needed` rights.
+    /// The error names all that are missing.
     ///
     /// # Errors
     ///
     /// See [`Self::config_overrides`].
-    pub fn write_denials(&self, names: &[&str], timeout: Duration) -> Result<Vec<Fault>, Fault> {
-        let described =
-            self.descriptions(names, timeout)?.into_iter().filter_map(|(_, result)| result.ok()?);
-        let denied = described.filter(|topic| {
-            !topic.operations.is_empty() && !topic.operations.contains(&AclOperation::Write)
-        });
-        let error = crate::fault::KafkaError {
-            code: Code::TopicAuthorizationFailed,
-            text: "the task's user may not write to it".to_owned(),
-        };
-        Ok(denied.map(|topic| error.fault(format!("topic {}", topic.name))).collect())
-    }
-
-    /// Returns an error for each of the topics on which the user lacks one of the `access` rights,
-    /// Describe or DescribeConfigs. The error names all that are missing.
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::config_overrides`].
-    pub fn missing_copy_rights(
+    pub fn missing_rights(
         &self,
         names: &[&str],
-        access: &[AclOperation],
+        needed: &[AclOperation],
         timeout: Duration,
     ) -> Result<BTreeMap<String, Fault>, Fault> {
         let side = self.settings.side();
-        let needed = [access, &[AclOperation::Describe, AclOperation::DescribeConfigs]].concat();
 
         let mut faults = BTreeMap::new();
         for (name, described) in self.descriptions(names, timeout)? {
@@ -256,7 +237,7 @@ impl KafkaAdmin {
             if !missing.is_empty() {
                 faults.insert(
                     name.clone(),
-                    self.settings.lacks_rights(&missing, AclTarget::Topic, &name),
+                    self.settings.lacks_rights(&missing, AclResource::Topic, &name),
                 );
             }
         }

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_copy::acl_command::AclResource;
 use tidewire_shared::{Fault, RetryClass};
 
 use super::{KafkaAdmin, OffsetSpec, tuning};
-use crate::config::AclTarget;
 use crate::fault::KafkaError;
 use crate::ffi::{AdminMode, AlteredTopics, ConfigChanges, NewTopic, TopicConfig};
 
@@ -379,7 +379,7 @@ impl KafkaAdmin {
         match error.code {
             Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => fault.remedy(
                 self.settings
-                    .grant_on(&[acl], AclTarget::Topic, topics)
+                    .grant_on(&[acl], AclResource::Topic, topics)
                     .or("make the change manually"),
             ),
             // A precheck would report the usual kind, `TargetDenied`, as a missing ACL.

@@ -59,13 +59,18 @@ fn missing_rights(
     source_of: &BTreeMap<String, String>,
     target_access: &[AclOperation],
 ) -> Result<BTreeMap<String, Fault>, Fault> {
+    let with_describe =
+        |access: &[_]| [access, &[AclOperation::Describe, AclOperation::DescribeConfigs]].concat();
     let sources: Vec<_> = sources.iter().map(String::as_str).collect();
-    let mut missing =
-        clients.source.missing_copy_rights(&sources, &[AclOperation::Read], REQUEST_TIMEOUT)?;
+    let mut missing = clients.source.missing_rights(
+        &sources,
+        &with_describe(&[AclOperation::Read]),
+        REQUEST_TIMEOUT,
+    )?;
 
     let targets: Vec<_> = source_of.keys().map(String::as_str).collect();
     for (target, fault) in
-        clients.target.missing_copy_rights(&targets, target_access, REQUEST_TIMEOUT)?
+        clients.target.missing_rights(&targets, &with_describe(target_access), REQUEST_TIMEOUT)?
     {
         missing.extend(source_of.get(&target).map(|source| (source.clone(), fault)));
     }
