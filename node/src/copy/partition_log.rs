@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidewire_copy::schemas::SchemaSample;
 use tidewire_copy::verify::CommittedLog;
@@ -21,7 +21,6 @@ pub(super) type ReadProgress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
 /// The most bytes that a record takes in a log beyond its contents. That maximum is reached if the
 /// record is alone in its batch.
 const RECORD_OVERHEAD_BYTES: u64 = 200;
-const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long the broker may hold a fetch. It is short, because a new partition is fetched only after
 /// the pending fetch of the previous one.
 const FETCH_WAIT: Duration = Duration::from_millis(20);
@@ -85,16 +84,14 @@ impl PartitionLog<'_, '_> {
     /// `cluster` during a poll, so that an error drops it.
     fn fetch(&mut self) -> Result<(), Fault> {
         let (topic, partition) = self.at;
-        let deadline = Instant::now() + STALL_TIMEOUT;
         while self.fetched.is_empty() && !self.unread.is_empty() {
             let Range { start, end } = self.unread;
             let activity = format!("reading {topic}/{partition} at offset {start} of {end}");
             (self.cluster.progress)(activity)?;
-            let mut reader = self.cluster.reader.take().ok_or_else(|| self.stalled())?;
-            if Instant::now() >= deadline {
-                return Err(self.stalled());
-            }
-            for record in reader.next(POLL_TIMEOUT)?.iter().flat_map(FetchedRecords::records) {
+            let mut reader = self.cluster.reader.take().ok_or_else(|| {
+                Fault::new(FaultKind::Internal, format!("topic {topic}"), "was read after an error")
+            })?;
+            for record in reader.advance(STALL_TIMEOUT)?.iter().flat_map(FetchedRecords::records) {
                 let summary = self.summarize(&record);
                 self.fetched.push_back(summary);
             }
@@ -132,13 +129,6 @@ impl PartitionLog<'_, '_> {
             summary.fingerprint = fingerprint.without_timestamp();
         }
         summary
-    }
-
-    fn stalled(&self) -> Fault {
-        let (topic, partition) = self.at;
-        let message = format!("returned no records for {STALL_TIMEOUT:?}");
-        Fault::new(FaultKind::SourceBusy, format!("topic {topic}, partition {partition}"), message)
-            .remedy("check that the partition has a leader, then try again")
     }
 }
 

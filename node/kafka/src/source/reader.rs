@@ -5,29 +5,32 @@ use std::iter;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, FaultKind};
 
-use super::{
-    FetchedItem, FetchedRecords, SourceConsumer, SourceLimits, SourceOutage, SourcePartition,
-};
+use super::{FetchedItem, FetchedRecords, SourceConsumer, SourceLimits, SourcePartition};
 use crate::config::KafkaSettings;
 
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a scan waits for records before checking for cancellation.
+/// How long [`RangeReader::advance`] waits for records, so that its caller can be cancelled.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
-/// A scan fails if the brokers send neither a record nor the end of a partition for this long.
+/// A scan fails if it makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A consumer that reads the committed records in one offset range per partition.
 ///
 /// Transaction markers, aborted records and compaction leave offsets without a record, so a range
-/// also ends at a later record or at an end-of-partition event. The caller decides how long to
-/// wait.
+/// also ends at a later record or at an end-of-partition event.
 #[derive(Debug)]
 pub struct RangeReader {
     consumer: SourceConsumer,
     /// The remaining offsets of each unfinished partition, by slot. No range is empty.
     unread: BTreeMap<usize, Range<i64>>,
+    /// The assigned partitions, by slot.
+    assigned: BTreeMap<usize, SourcePartition>,
+    /// How long the reader has waited since a range last became shorter.
+    waited: Duration,
+    /// The kind of error for a stall.
+    busy: FaultKind,
 }
 
 impl RangeReader {
@@ -47,7 +50,13 @@ impl RangeReader {
     }
 
     fn with_limits(settings: &KafkaSettings, limits: SourceLimits) -> Result<Self, Fault> {
-        Ok(Self { consumer: SourceConsumer::open(settings, limits)?, unread: BTreeMap::new() })
+        Ok(Self {
+            consumer: SourceConsumer::open(settings, limits)?,
+            unread: BTreeMap::new(),
+            assigned: BTreeMap::new(),
+            waited: Duration::ZERO,
+            busy: settings.side().busy(),
+        })
     }
 
     /// Replaces the assignment. Each partition in `from` is read up to the offset at the same index
@@ -64,6 +73,8 @@ impl RangeReader {
         let previous_slots: Vec<_> = std::mem::take(&mut self.unread).into_keys().collect();
         self.consumer.remove(&previous_slots);
         let slots = self.consumer.assign(from, ASSIGN_TIMEOUT)?;
+        self.assigned = slots.clone().zip(from.iter().cloned()).collect();
+        self.waited = Duration::ZERO;
         self.unread = slots.zip(from.iter().zip(ends).map(|(at, end)| at.offset..end)).collect();
         self.remove_finished();
         Ok(())
@@ -92,11 +103,42 @@ impl RangeReader {
                 FetchedItem::Record(record) => (record.offset + 1, record.offset < unread.end),
                 FetchedItem::EndOfPartition { offset, .. } => (offset, true),
             };
-            unread.start = unread.start.max(next);
+            if next > unread.start {
+                unread.start = next;
+                self.waited = Duration::ZERO;
+            }
             is_in_range
         });
         self.remove_finished();
         Ok(Some(fetched))
+    }
+
+    /// Like [`Self::next`], for ranges whose records exist already.
+    ///
+    /// # Errors
+    ///
+    /// Also if the reader has waited for `stall_limit` without progress. The time between calls
+    /// does not count.
+    pub fn advance(&mut self, stall_limit: Duration) -> Result<Option<FetchedRecords>, Fault> {
+        if self.waited >= stall_limit {
+            let outage = self.consumer.unreachable();
+            return Err(outage.map_or_else(|| self.stalled(stall_limit), |outage| outage.fault));
+        }
+        let started = Instant::now();
+        let fetched = self.next(POLL_TIMEOUT)?;
+        self.waited += started.elapsed();
+        Ok(fetched)
+    }
+
+    fn stalled(&self, limit: Duration) -> Fault {
+        let first = self.first_unread_slot().and_then(|slot| self.assigned.get(&slot));
+        let object = first.map_or_else(
+            || "the brokers".to_owned(),
+            |at| format!("topic {}, partition {}", at.topic, at.partition),
+        );
+        Fault::new(self.busy, object, format!("returned no records for {limit:?}")).remedy(
+            "check that the partition has a leader, and end any open transaction of another producer",
+        )
     }
 
     /// Returns the remaining offsets of each unfinished partition, in the order of the assignment.
@@ -110,15 +152,10 @@ impl RangeReader {
         self.unread.keys().next().copied()
     }
 
-    /// See [`SourceConsumer::unreachable`].
-    #[must_use]
-    pub fn unreachable(&self) -> Option<SourceOutage> {
-        self.consumer.unreachable()
-    }
-
     /// Stops reading a partition before the end of its range.
     fn finish(&mut self, slot: usize) {
         self.unread.remove(&slot);
+        self.waited = Duration::ZERO;
         self.consumer.remove(&[slot]);
     }
 
@@ -149,16 +186,8 @@ pub fn scan(
     let mut reader = RangeReader::with_limits(settings, scan_limits())?;
     reader.follow(from)?;
     let started = Instant::now();
-    let mut fetched_at = started;
     while done.len() < from.len() && started.elapsed() < timeout && !is_cancelled() {
-        let Some(fetched) = reader.next(POLL_TIMEOUT)? else {
-            if fetched_at.elapsed() >= STALL_TIMEOUT {
-                return Err(reader
-                    .unreachable()
-                    .map_or_else(|| stalled(settings), |outage| outage.fault));
-            }
-            continue;
-        };
+        let Some(fetched) = reader.advance(STALL_TIMEOUT)? else { continue };
         for item in &fetched {
             let slot = item.slot();
             if !done.contains(&slot) && !wants_more(slot, item) {
@@ -166,16 +195,8 @@ pub fn scan(
                 reader.finish(slot);
             }
         }
-        fetched_at = Instant::now();
     }
     Ok(done)
-}
-
-fn stalled(settings: &KafkaSettings) -> Fault {
-    let object = format!("cluster {}", settings.brokers());
-    let message = format!("has answered no fetch for {} s", STALL_TIMEOUT.as_secs());
-    Fault::new(settings.side().busy(), object, message)
-        .remedy("check the leaders of the partitions, and try again")
 }
 
 /// Returns small prefetch limits, because a scan usually needs only a few records.

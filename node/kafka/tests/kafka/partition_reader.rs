@@ -42,6 +42,12 @@ fn ranges_end_at_their_offset_even_if_it_has_no_record() {
     assert_eq!(read(0..6), [0, 1, 2], "ends before a later record");
     assert_eq!(read(9..12), [9, 10], "ends with the partition");
 
+    reader.assign(&[from(&topic, 0, 12)], [13]).expect("assigned");
+    let limit = std::time::Duration::from_millis(500);
+    let stall = std::iter::repeat_with(|| reader.advance(limit)).find_map(Result::err);
+    let expected = format!("topic {topic}, partition 0: returned no records for 500ms");
+    assert_eq!(stall.expect("an error").to_string(), expected, "offset 12 does not exist");
+
     let (partitions, mut offsets) = ([from(&topic, 1, 0), from(&topic, 0, 0)], Vec::new());
     let finished = scan(&source(kafka), &partitions, REQUEST_TIMEOUT, &|| false, |slot, item| {
         let FetchedItem::Record(record) = item else { return false };

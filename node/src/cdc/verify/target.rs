@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidewire_cdc::checks::verify::TopicRecord;
 use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention};
@@ -17,7 +17,7 @@ use tidewire_shared::{Fault, FaultKind};
 use super::repair::too_large;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_TIMEOUT: Duration = Duration::from_millis(200);
+const FETCH_WAIT: Duration = Duration::from_millis(200);
 /// How long reading may make no progress, for example behind another producer's open transaction.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -186,7 +186,7 @@ impl<'a> TargetCluster<'a> {
                 log.offsets.start.max(first(log)),
             )
         });
-        let mut reader = RangeReader::open(self.settings, POLL_TIMEOUT)?;
+        let mut reader = RangeReader::open(self.settings, FETCH_WAIT)?;
         let ends =
             logs.iter().map(|log| match windows[log.topic].last_offsets.get(&log.partition) {
                 Some(last) => log.offsets.end.min(*last).max(log.offsets.start),
@@ -195,14 +195,13 @@ impl<'a> TargetCluster<'a> {
         reader.assign(&from.collect::<Vec<_>>(), ends)?;
 
         let total = unread_offsets(&reader);
-        let mut advanced_at = Instant::now();
         self.last_read.set(ReadTotals::default());
-        while let unread_before @ 1.. = unread_offsets(&reader) {
-            let percent = (total - unread_before) * 100 / total;
+        while let unread @ 1.. = unread_offsets(&reader) {
+            let percent = (total - unread) * 100 / total;
             let topic = reader.first_unread_slot().map_or("", |slot| topics[logs[slot].topic]);
             let report = || progress(format!("reading topic {topic}: {percent}%"));
             report()?;
-            let fetched = reader.next(POLL_TIMEOUT).map_err(explain_denial)?;
+            let fetched = reader.advance(STALL_TIMEOUT).map_err(explain_denial)?;
             let mut by_topic = BTreeMap::<usize, Vec<_>>::new();
             for record in fetched.iter().flat_map(FetchedRecords::records) {
                 let SourceRecord { slot, offset, key, value, .. } = record;
@@ -229,14 +228,6 @@ impl<'a> TargetCluster<'a> {
                     accept(*index, slice)?;
                     report()?;
                 }
-            }
-
-            if unread_offsets(&reader) < unread_before {
-                advanced_at = Instant::now();
-            } else if advanced_at.elapsed() > STALL_TIMEOUT {
-                return Err(reader
-                    .unreachable()
-                    .map_or_else(|| stalled(topic), |outage| outage.fault));
             }
         }
         Ok(logs.iter().filter(|log| log.offsets.start > first(log)).map(|log| log.topic).collect())
@@ -289,10 +280,4 @@ fn explain_denial(fault: Fault) -> Fault {
         }
         _ => fault,
     }
-}
-
-fn stalled(topic: &str) -> Fault {
-    let message = format!("returned no records for {STALL_TIMEOUT:?}");
-    Fault::new(FaultKind::TargetBusy, format!("topic {topic}"), message)
-        .remedy("check the brokers, and end any open transaction of another producer")
 }
