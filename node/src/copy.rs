@@ -26,6 +26,7 @@ mod slot;
 pub(crate) mod startup;
 pub(crate) mod state;
 pub(crate) mod succession;
+mod target_ends;
 pub(crate) mod translate;
 mod truncation;
 pub(crate) mod verify;

@@ -1,15 +1,13 @@
-//! The part that holds the detailed offset maps of a running shard, saves them, checks the target
-//! against them, and synchronizes consumer groups with them.
+//! The part that holds the detailed offset maps of a running shard, saves them, and synchronizes
+//! consumer groups with them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidewire_copy::PartitionKey;
 use tidewire_copy::offset_map::{MapDetail, add_details, append, trim};
-use tidewire_copy::verify::ForeignWatch;
-use tidewire_delivery::signals::{ComparisonSignal, SignalWaits};
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Fault, MapPoint, OffsetMap, TaskId};
@@ -18,12 +16,9 @@ use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
 use super::groups::sync::GroupSync;
 use super::maps::{MapStore, PartitionMaps};
-use super::truncation::{TargetOffsets, target_ends};
-use crate::clock::monotonic_now;
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::monitor::TARGET_OFFSETS;
 use crate::runtime::periodic::BlockingPart;
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
@@ -53,6 +48,15 @@ impl RecentMaps {
     /// Whether a target partition was seen to end before its last copy.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.is_in_doubt.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_in_doubt(&self) {
+        self.is_in_doubt.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the current maps, by slot.
+    pub(super) fn current(&self) -> Vec<OffsetMap> {
+        self.lock().clone()
     }
 
     /// Adds the points of a commit. `committed` is the map in its position record.
@@ -90,11 +94,7 @@ pub(super) struct DetailedMaps {
 /// The part that keeps the maps. Its errors do not stop replication.
 pub(crate) struct MapKeeper {
     maps: DetailedMaps,
-    target_offsets: JobReporter,
     groups: Option<(GroupSync, JobReporter)>,
-    /// The watch of each partition for the records of other producers.
-    foreign: BTreeMap<PartitionKey, ForeignWatch>,
-    telemetry: ShardTelemetry,
     kill: KillSwitch,
 }
 
@@ -106,42 +106,7 @@ impl MapKeeper {
         kill: KillSwitch,
     ) -> Self {
         let groups = groups.map(|sync| (sync, telemetry.jobs.register(&GROUP_SYNC)));
-        let foreign =
-            maps.maps.iter().map(|(at, mapped)| (at.clone(), ForeignWatch::new(&mapped.map)));
-        Self {
-            foreign: foreign.collect(),
-            maps,
-            target_offsets: telemetry.jobs.register(&TARGET_OFFSETS),
-            groups,
-            telemetry: telemetry.clone(),
-            kill,
-        }
-    }
-
-    /// Raises a signal for each target topic in which other producers have written, and asks the
-    /// leader to compare the topics whose signals are due.
-    fn report_suspicions(&mut self, ends: &TargetOffsets) {
-        let DetailedMaps { maps, spec, .. } = &self.maps;
-        let signals = &mut self.telemetry.target_logs.lock().signals;
-        for ((at, mapped), watch) in maps.iter().zip(self.foreign.values_mut()) {
-            if ends.get(at).is_some_and(|end| watch.observe(&mapped.map, *end)) {
-                signals.raise(mapped.target_topic.clone(), ComparisonSignal::ForeignRecords);
-            }
-        }
-
-        let waits = SignalWaits {
-            first: TIMING.automatic_repair,
-            longest: spec.verify_interval.duration(),
-        };
-        let due = signals.take_due(waits, monotonic_now());
-        let due: BTreeSet<_> = due.into_iter().map(|(topic, _)| topic).collect();
-        let suspected = maps.iter().filter(|(_, mapped)| due.contains(&mapped.target_topic));
-        let suspected: BTreeSet<_> = suspected.map(|((topic, _), _)| topic).collect();
-        self.telemetry.status.update(|report| {
-            for topic in suspected {
-                *report.suspected_topics.entry(topic.clone()).or_default() += 1;
-            }
-        });
+        Self { maps, groups, kill }
     }
 }
 
@@ -157,10 +122,6 @@ impl BlockingPart for MapKeeper {
 
     fn round(&mut self) -> PartResult {
         let saved = self.maps.save(false);
-        let mut ends = TargetOffsets::new();
-        self.target_offsets
-            .run_blocking(|| self.maps.check_target_ends().map(|polled| ends = polled).err());
-        self.report_suspicions(&ends);
         if let Some((sync, reporter)) = &mut self.groups {
             reporter.run_blocking(|| match self.maps.synchronize(sync, &self.kill) {
                 Ok(()) => sync.faults().collect(),
@@ -193,17 +154,6 @@ impl DetailedMaps {
         Self { spec, ids, target, maps, recent, store: None, saved }
     }
 
-    /// Requests a restart if a target partition ends before its last copied record. Nothing else
-    /// reveals the truncation of an idle partition. The startup confirms and reports the loss.
-    /// Returns the high watermarks.
-    fn check_target_ends(&self) -> Result<TargetOffsets, Fault> {
-        let ends = target_ends(&self.target.topics, &self.maps)?;
-        if ends.iter().any(|(at, end)| *end < self.maps[at].target_end()) {
-            self.recent.is_in_doubt.store(true, Ordering::Relaxed);
-        }
-        Ok(ends)
-    }
-
     fn synchronize(&mut self, sync: &mut GroupSync, kill: &KillSwitch) -> Result<(), Fault> {
         let store = open_store(&mut self.store, &self.spec, &self.ids, &mut self.maps)?;
         let mut round = sync.begin(store, &self.maps)?;
@@ -225,7 +175,7 @@ impl DetailedMaps {
 
     /// Adds the recent points to the detailed maps.
     fn catch_up(&mut self) {
-        let recent = self.recent.lock().clone();
+        let recent = self.recent.current();
         for (partition, mut map) in self.maps.values_mut().zip(recent) {
             if map.points.last() != partition.map.points.last() {
                 add_details(&mut map, &partition.map);

@@ -19,6 +19,7 @@ use super::map_keeper::MapKeeper;
 use super::monitor::SourceTopicsMonitor;
 use super::read::{ReadAhead, ReadStage, ShardReader};
 use super::schemas::SchemaSync;
+use super::target_ends::TargetEndCheck;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::TargetMonitor;
@@ -46,6 +47,7 @@ pub(crate) struct CopyParts {
     pub(crate) delivery: DeliveryParts<CopyWriter>,
     pub(crate) source_monitor: SourceTopicsMonitor,
     pub(crate) target_monitor: TargetMonitor,
+    pub(crate) target_ends: TargetEndCheck,
     pub(crate) map_keeper: MapKeeper,
     /// Set in the first shard of a task that copies schemas.
     pub(crate) schema_sync: Option<SchemaSync>,
@@ -60,6 +62,7 @@ fn build_copy(parts: CopyParts, arbiter: &ArbiterHandle) -> Pipeline {
     pipeline.spawn_produce(parts.delivery, batches);
     pipeline.spawn_blocking(arbiter, jobs, parts.target_monitor);
     pipeline.spawn_blocking(arbiter, jobs, parts.source_monitor);
+    pipeline.spawn_blocking(arbiter, jobs, parts.target_ends);
     pipeline.spawn_blocking(arbiter, jobs, parts.map_keeper);
     if let Some(schema_sync) = parts.schema_sync {
         pipeline.spawn_blocking(arbiter, jobs, schema_sync);

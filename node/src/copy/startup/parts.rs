@@ -39,6 +39,7 @@ use crate::copy::read::{BrokerCheckTimer, CopySource, ShardReader};
 use crate::copy::schemas::SchemaSync;
 use crate::copy::slot::PartitionSlot;
 use crate::copy::state::CopyState;
+use crate::copy::target_ends::TargetEndCheck;
 use crate::lease::Lease;
 use crate::runtime::blocking::blocking;
 use crate::runtime::data_path::PathChoice;
@@ -108,6 +109,13 @@ impl CopyPipelineBuilder<'_> {
         let unread = self.unread_partitions();
         self.telemetry.status.set_idle_cause(self.is_all_cut_over().then(nothing_to_copy));
         let route_writer = CopyWriter::new(progress, slots, unread, checks, self.telemetry.clone());
+        let target_ends = TargetEndCheck::new(
+            self.task,
+            Arc::clone(&self.clients.target),
+            maps.clone(),
+            recent.clone(),
+            self.telemetry.clone(),
+        );
         let map_keeper = self.map_keeper(&target.settings, maps, recent, &kill);
         let schema_sync = self.schema_sync(&kill);
 
@@ -145,6 +153,7 @@ impl CopyPipelineBuilder<'_> {
                 state: self.state,
                 lease,
             },
+            target_ends,
             map_keeper,
             schema_sync,
         })
