@@ -45,17 +45,15 @@ pub(super) async fn fetch(cx: &RequestContext) -> Result<pb::ListTasksResponse, 
 }
 
 pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
-    let pb::ListTasksResponse { tasks, leftovers, file_problems } = fetch(&cx).await?;
     let request = pb::ClusterStatusRequest {};
     let cluster = cx.reader().call("cluster", request, Admin::cluster_status).await?;
     let dead_coordinators = cluster.members.into_iter().filter(|member| !member.healthy);
     let dead_nodes: Vec<_> =
         cluster.nodes.into_iter().filter(is_absent).map(|node| node.name).collect();
 
-    let mut tasks = tasks.into_iter().map(ReportedTask::new).collect::<Result<Vec<_>, _>>()?;
-    for task in &mut tasks {
-        task.note_absent_nodes(&dead_nodes);
-    }
+    // Read the tasks after the nodes, so that no task on a dead node is still shown as healthy.
+    let pb::ListTasksResponse { tasks, leftovers, file_problems } = fetch(&cx).await?;
+    let tasks = tasks.into_iter().map(ReportedTask::new).collect::<Result<Vec<_>, _>>()?;
     let total = tasks.len();
     let synchronizing = tasks.iter().filter(|task| task.is_synchronizing()).count();
     let needing_attention = tasks.iter().filter(|task| task.needs_attention()).count();

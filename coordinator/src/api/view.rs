@@ -167,6 +167,7 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
         wal_stale: term.wal_is_stale(state, task, now.monotonic),
         delay_ms: delay.map(|delay| whole_millis(delay.duration)),
         lag: term.lag(task, now.monotonic),
+        unknown_lag_topics: term.unknown_lag_topics(task, now.monotonic),
         totals: Some(totals.counters.into()),
         failovers: Some(totals.failovers),
         actions: actions(state, task, term, phase),

@@ -1,6 +1,6 @@
 //! The leader's in-memory state for one Raft term.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_coordinator_core::leader::alert::AlertEvaluator;
 use tidewire_coordinator_core::leader::routes::RoundId;
@@ -145,6 +145,23 @@ impl LeaderTerm {
     pub(crate) fn lag(&self, task: &Task, now: MonotonicTime) -> Option<u64> {
         self.live_reports(task, now)
             .try_fold(0_u64, |sum, report| Some(sum.saturating_add(lag(report?)?)))
+    }
+
+    /// Returns the blocked topics of a copy that show no lag. A shard that cannot read the end of a
+    /// topic reports the copied offset in its place.
+    pub(crate) fn unknown_lag_topics(&self, task: &Task, now: MonotonicTime) -> Vec<String> {
+        let mut topics: BTreeSet<_> = self
+            .observed
+            .topic_problems(task, now)
+            .filter(|problem| problem.blocked && problem.partition.is_none())
+            .map(|problem| &problem.topic)
+            .collect();
+        let partitions =
+            self.live_reports(task, now).flatten().flat_map(|report| &report.partitions);
+        for partition in partitions.filter(|partition| partition.source > partition.durable) {
+            topics.remove(&partition.topic);
+        }
+        topics.into_iter().cloned().collect()
     }
 
     /// Returns whether a PostgreSQL task would survive a failover of its source.

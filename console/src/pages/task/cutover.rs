@@ -51,11 +51,9 @@ impl Cutover<'_> {
         self.request.accept.contains(&finding.name) || (finding.is_accepted && !self.request.force)
     }
 
-    /// Returns the number of offsets that are not copied. A blocked topic may have lost its copy,
-    /// so its lag of 0 is unknown.
+    /// Returns the number of offsets that are not copied, if that is known.
     fn lag(&self, topic: &CutoverTopic<'_>) -> Option<u64> {
-        let lag = topic.lag();
-        if lag == Some(0) && self.page.task.is_blocked(topic.source) { None } else { lag }
+        if self.page.task.has_unknown_lag(topic.source) { None } else { topic.lag() }
     }
 }
 

@@ -91,18 +91,13 @@ struct Partitions<'a> {
 struct Partition<'a> {
     progress: &'a PartitionProgress,
     lag: i64,
+    /// `None` if `lag` is not a measurement.
+    known_lag: Option<u64>,
     node: &'a str,
     has_problem: bool,
     is_blocked: bool,
     /// The verdict on the whole topic.
     verdict: Option<&'a TopicVerdict>,
-}
-
-impl Partition<'_> {
-    /// Returns the lag, unless it is the 0 that a shard reports for want of an end offset.
-    fn known_lag(&self) -> Option<u64> {
-        if self.is_blocked && self.lag == 0 { None } else { self.lag.number() }
-    }
 }
 
 pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
@@ -127,11 +122,21 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
         partitions.extend(reported.filter(|partition| is_shown(&partition.topic)).map(
             |progress| {
                 let lag = progress.source.saturating_sub(progress.durable).max(0);
+                let known_lag =
+                    if page.task.has_unknown_lag(&progress.topic) { None } else { lag.number() };
                 let has_problem = with_problems.contains(&progress.topic);
                 let is_blocked = blocked.contains(&(progress.topic.as_str(), None))
                     || blocked.contains(&(progress.topic.as_str(), Some(progress.partition)));
                 let verdict = verdicts.get(&progress.topic);
-                Partition { progress, lag, node: &shard.node, has_problem, is_blocked, verdict }
+                Partition {
+                    progress,
+                    lag,
+                    known_lag,
+                    node: &shard.node,
+                    has_problem,
+                    is_blocked,
+                    verdict,
+                }
             },
         ));
     }
@@ -145,7 +150,7 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
         .number("Partition", |row| u64::from(row.progress.partition))
         .number("End offset", |row| row.progress.source)
         .number("Copied to", |row| row.progress.durable)
-        .number("Lag", Partition::known_lag)
+        .number("Lag", |row| row.known_lag)
         .unseen("Relative lag")
         .text("Node", |row| row.node)
         .text("Verdict", |row| row.verdict.map_or("", |verdict| verdict.kind.as_str()))

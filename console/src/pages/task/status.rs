@@ -22,8 +22,6 @@ use crate::format::{FormatNumber, FormatText};
 pub(crate) struct ReportedTask {
     pub(crate) reported: pb::Task,
     problems: TaskProblems,
-    /// Whether a shard is known to be on a node that sends no heartbeats.
-    has_absent_node: bool,
 }
 
 impl Deref for ReportedTask {
@@ -36,20 +34,7 @@ impl Deref for ReportedTask {
 
 impl ReportedTask {
     pub(crate) fn new(reported: pb::Task) -> Result<Self, CommandError> {
-        Ok(Self { problems: TaskProblems::of(&reported)?, reported, has_absent_node: false })
-    }
-
-    /// Takes note of the nodes that send no heartbeats. The leader lists them as absent before it
-    /// reports a problem for their tasks.
-    pub(crate) fn note_absent_nodes(&mut self, names: &[String]) {
-        self.has_absent_node = self.shards.iter().any(|shard| names.contains(&shard.node));
-        if self.has_absent_node && self.health() == Some(Health::Healthy) {
-            Health::Unknown.as_str().clone_into(&mut self.reported.health);
-        }
-    }
-
-    pub(crate) fn has_absent_node(&self) -> bool {
-        self.has_absent_node
+        Ok(Self { problems: TaskProblems::of(&reported)?, reported })
     }
 
     pub(crate) async fn fetch(cx: &RequestContext, name: &str) -> Result<Self, CommandError> {
@@ -114,7 +99,7 @@ impl ReportedTask {
     }
 
     pub(crate) fn needs_attention(&self) -> bool {
-        !self.problems().is_empty() || self.has_absent_node || self.has_firing_alert()
+        !self.problems().is_empty() || self.is_silent() || self.has_firing_alert()
     }
 
     /// Returns a sort key that puts the tasks that need attention first, ordered by their most
@@ -142,7 +127,7 @@ impl ReportedTask {
         match self.problems().first() {
             Some(problem) if problem.kind.is_severe() => "bad",
             Some(_) => "warn",
-            None if self.has_absent_node => "warn",
+            None if self.is_silent() => "warn",
             None => self.health.tone(),
         }
     }
@@ -171,7 +156,7 @@ impl ReportedTask {
     }
 
     pub(crate) fn delay(&self) -> Option<Duration> {
-        if self.has_absent_node && self.problems().is_empty() {
+        if self.is_silent() && self.problems().is_empty() {
             return None;
         }
         task::delay_ms(self).map(Duration::from_millis)
@@ -193,24 +178,15 @@ impl ReportedTask {
     /// is no current measurement.
     pub(crate) fn backlog(&self) -> Option<u64> {
         if self.is_copy() {
-            return if self.has_topic_of_unknown_lag() { None } else { self.lag };
+            return if self.unknown_lag_topics.is_empty() { self.lag } else { None };
         }
         let is_measured = !self.wal_stale && (self.is_reporting() || self.idle_wal_bytes > 0);
         is_measured.then(|| task::wal_retained_bytes(self))
     }
 
-    /// Whether a blocked topic shows no lag. A shard that cannot read the end of a topic reports
-    /// the copied offset in its place.
-    fn has_topic_of_unknown_lag(&self) -> bool {
-        let lagging: BTreeSet<_> = self
-            .reports()
-            .flat_map(|report| &report.partitions)
-            .filter(|partition| partition.source > partition.durable)
-            .map(|partition| &partition.topic)
-            .collect();
-        self.reports()
-            .flat_map(|report| &report.topic_problems)
-            .any(|problem| problem.blocked && !lagging.contains(&problem.topic))
+    /// Whether the lag of 0 that a shard reports for a source topic is not a measurement.
+    pub(crate) fn has_unknown_lag(&self, topic: &str) -> bool {
+        self.unknown_lag_topics.binary_search_by_key(&topic, String::as_str).is_ok()
     }
 
     pub(crate) fn counters(&self) -> Counters {
