@@ -63,6 +63,14 @@ impl Shard {
     }
 }
 
+impl ShardReport {
+    /// Returns the LSN up to which the shard has delivered. That is `source_lsn` if it is caught
+    /// up, because WAL without changes for the task advances `durable_lsn` only every few seconds.
+    pub fn delivered_lsn(&self) -> u64 {
+        if self.caught_up { self.durable_lsn.max(self.source_lsn) } else { self.durable_lsn }
+    }
+}
+
 impl Problem {
     /// Whether the problem keeps a selected table or topic from being delivered, while the task
     /// streams. The records behind another producer's open transaction are delivered, although they

@@ -136,12 +136,10 @@ impl<'a> TaskHeader<'a> {
     /// Returns the path suffix and the label of each tab.
     fn tabs(&self) -> Vec<(&'static str, &'static str)> {
         let mut tabs = vec![("", "Overview"), ("/records", "Records")];
-        if !self.task.is_copy() {
-            tabs.push(("/tables", "Tables"));
-        } else if self.lists_topics() {
+        if self.task.is_copy() {
             tabs.extend([("/topics", "Topics"), ("/groups", "Groups")]);
         } else {
-            tabs.push(("/partitions", "Partitions"));
+            tabs.push(("/tables", "Tables"));
         }
         tabs.extend([
             ("/shards", "Shards"),
@@ -158,11 +156,6 @@ impl<'a> TaskHeader<'a> {
             tabs.push(("/translate", "Offsets"));
         }
         tabs
-    }
-
-    /// Whether the coordinator lists a copy's topics and groups, as it does from release 0.7.0.
-    fn lists_topics(&self) -> bool {
-        self.cx.may("ListCopyTopics")
     }
 
     /// Whether the page belongs to a tab. The partitions are a detail of the topics.

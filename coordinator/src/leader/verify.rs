@@ -146,7 +146,7 @@ impl RemoteVerification {
             let remedy = "verify again when the task is Synchronizing";
             return Err(refusal("ended because the task stopped or was changed", remedy));
         };
-        let delivered_lsn = report.as_ref().map_or(0, delivered_lsn);
+        let delivered_lsn = report.as_ref().map_or(0, ShardReport::delivered_lsn);
         self.send(Verify { delivered_lsn, ..Verify::default() }).await
     }
 
@@ -201,12 +201,6 @@ fn status(leader: &LeaderHandle, task: &Task) -> Result<(Phase, Option<ShardRepo
         term.report(&shard.assignment()?.node, &id).filter(|report| report.epoch == shard.epoch().0)
     });
     Ok((phase_of(task, &term.observed), report.cloned()))
-}
-
-/// Returns the LSN up to which a shard has delivered. That is `source_lsn` if the shard is caught
-/// up, because WAL without changes for the task advances `durable_lsn` only every few seconds.
-fn delivered_lsn(report: &ShardReport) -> u64 {
-    report.durable_lsn.max(if report.caught_up { report.source_lsn } else { 0 })
 }
 
 fn refusal(message: &str, remedy: impl Into<Remedy>) -> WorkError {

@@ -19,7 +19,7 @@ use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, RetryClass, TaskId};
 
 use super::blocking::blocking;
-use super::positions::{StoredPosition, entry};
+use super::positions::{StoredPosition, unreadable_record};
 use super::positions_scan::{PositionsScan, decode_positions};
 
 /// Time allowed for the search. It outlasts a transaction that a dead node left open, and ends
@@ -100,13 +100,14 @@ impl<P: StoredPosition, S: Successor<Position = P>> PositionSearch<'_, S> {
         let Some(task) = &self.successor else { return Ok(Vec::new()) };
         let mut found = Vec::new();
         for decoded in decode_positions(scanned) {
-            let (record, stored) = decoded?;
-            if !P::is_in(&stored) {
-                continue;
-            }
-            let position = match entry(stored, &record.shard.position_key(&record.cluster)) {
-                Err(_) if record.is_deleted => continue,
-                entry => entry?.position,
+            let (record, mut stored) = decoded?;
+            let position = match P::take(&mut stored) {
+                Some(Ok(position)) => position,
+                Some(Err(error)) if !record.is_deleted => {
+                    let key = record.shard.position_key(&record.cluster);
+                    return Err(unreadable_record(&key, error));
+                }
+                Some(Err(_)) | None => continue,
             };
             let orphaned = self.origin.is_orphaned(&record);
             let earlier = EarlierPosition { record, orphaned, position };

@@ -29,9 +29,6 @@ pub(crate) trait StoredPosition: SourcePosition + Send + 'static {
     /// Stores the position in the record's field for this task kind.
     fn put(&self, record: &mut pb::PositionRecord);
 
-    /// Whether the record has a position of this task kind.
-    fn is_in(record: &pb::PositionRecord) -> bool;
-
     /// Takes the position from the record. Returns `None` if the record belongs to another task
     /// kind.
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>>;
@@ -51,10 +48,6 @@ impl StoredPosition for PgPosition {
         record.postgres = Some(self.clone().into());
     }
 
-    fn is_in(record: &pb::PositionRecord) -> bool {
-        record.postgres.is_some()
-    }
-
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>> {
         record.postgres.take().map(Self::try_from)
     }
@@ -71,10 +64,6 @@ impl StoredPosition for PgPosition {
 impl StoredPosition for KafkaPosition {
     fn put(&self, record: &mut pb::PositionRecord) {
         record.kafka = Some(self.clone().into());
-    }
-
-    fn is_in(record: &pb::PositionRecord) -> bool {
-        record.kafka.is_some()
     }
 
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>> {
@@ -170,17 +159,17 @@ pub(crate) fn parse_key(key: &str) -> Option<(ClusterId, ShardId)> {
     Some((cluster.parse().ok()?, ShardId { task: task.parse().ok()?, index: index.parse().ok()? }))
 }
 
+pub(super) fn unreadable_record(key: &str, reason: impl std::fmt::Display) -> Fault {
+    Fault::new(FaultKind::TargetHistory, format!("position record {key}"), reason)
+        .remedy("run the same release on all nodes; a later release may have written this record")
+}
+
 /// Converts a stored position record into a [`PositionEntry`].
 pub(crate) fn entry<P: StoredPosition>(
     mut record: pb::PositionRecord,
     key: &str,
 ) -> Result<PositionEntry<P>, Fault> {
-    let unreadable = |reason: String| {
-        Fault::new(FaultKind::TargetHistory, format!("position record {key}"), reason).remedy(
-            "run the same release on all nodes; a later release may have written this record",
-        )
-    };
-    let position = P::take(&mut record).ok_or_else(|| unreadable("has no position".to_owned()))?;
+    let position = P::take(&mut record).ok_or_else(|| unreadable_record(key, "has no position"))?;
     let topics = record.topics.into_iter().map(|pin| TopicPin {
         name: pin.name,
         id: TopicId(pin.id_high, pin.id_low),
@@ -190,7 +179,7 @@ pub(crate) fn entry<P: StoredPosition>(
         serial: record.serial,
         epoch: tidewire_shared::Epoch(record.epoch),
         claim: record.claim,
-        position: position.map_err(|error| unreadable(error.to_string()))?,
+        position: position.map_err(|error| unreadable_record(key, error))?,
         topics: topics.collect(),
     })
 }

@@ -31,8 +31,8 @@ const MAX_AGE: Duration = Duration::from_mins(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the key of the heartbeat record. It has four parts, because release 0.4.0 lists shorter
-/// keys as positions.
+/// Returns the key of the heartbeat record. It has four parts, because `positions show` lists
+/// shorter keys as positions.
 fn key(cluster: &ClusterId, node: &NodeName) -> String {
     format!("run/{cluster}/node/{node}")
 }

@@ -105,8 +105,8 @@ fn retry(at: &DocumentCursor<'_>, Retry { connection, other }: &mut Retry) {
     }
 }
 
-/// Returns the task as it runs. The gRPC API of release 0.1.0 required some fields even where they
-/// have no effect, so their values are neither shown nor rejected.
+/// Returns the task as it runs. Release 0.1.0 stored some fields even where they have no effect, so
+/// their values are neither shown nor rejected.
 pub(crate) fn effective(mut spec: TaskSpec) -> TaskSpec {
     if spec.target().connection.is_some() {
         spec.target_mut().security.protocol = SecurityProtocol::default();

@@ -11,7 +11,7 @@ use tidewire_proto::task::v1::Fault;
 use tidewire_shared::{TaskOperation, TopicVerdict};
 
 use super::TaskHeader;
-use crate::context::{PageResult, RequestContext, redirect};
+use crate::context::{PageResult, RequestContext};
 use crate::format::{FormatNumber, FormatText, FormatTime};
 use crate::paging::{Paged, SearchWords};
 use crate::remedy::RenderRemedy;
@@ -87,9 +87,6 @@ impl CopyTopicRow {
 
 pub(crate) async fn topics(cx: Arc<RequestContext>) -> PageResult {
     let page = &TaskHeader::fetch(&cx).await?;
-    if !page.lists_topics() {
-        return redirect(&format!("{}/partitions", page.url));
-    }
     let request = ListCopyTopicsRequest { name: cx.name(), topic: String::new() };
     let response = cx.reader().call(&page.object(), request, Admin::list_copy_topics).await?;
     let totals = CopyTopicTotals::of(&response.topics, response.incomplete.is_none());

@@ -20,8 +20,8 @@ use crate::state::task::Task;
 pub struct ObjectFault {
     /// The error of one table or topic. If several have errors, its message says how many.
     pub fault: Fault,
-    /// Whether this error fires the alerts on the phase `Failed`. That holds for the errors that
-    /// failed the whole task in release 0.1.0.
+    /// Whether this error fires the alerts on the phase `Failed`. That holds for a blocked topic,
+    /// and for a table that a missing privilege or a lock keeps out of the publication.
     pub counts_as_failure: bool,
 }
 

@@ -30,15 +30,14 @@ pub fn catalog_key(shard: &str, table: TableOid) -> String {
     format!("{shard}{SEPARATOR}{table}")
 }
 
-/// Returns the key of the record with a table's restrictions. Release 0.6.0 takes that record for
-/// a catalog record without an entry: it ignores the record, and deletes it with the task.
+/// Returns the key of the record with a table's restrictions.
 #[must_use]
 pub fn restriction_key(shard: &str, table: TableOid) -> String {
     format!("{}/restricted", catalog_key(shard, table))
 }
 
-/// Returns the key of the record with a schema's restrictions. Release 0.7.0 treats that record as
-/// release 0.6.0 treats a table's.
+/// Returns the key of the record with a schema's restrictions. Release 0.7.0 takes that record for
+/// a catalog record without an entry: it ignores the record, and deletes it with the task.
 #[must_use]
 pub fn schema_key(shard: &str, schema: u32) -> String {
     format!("{shard}{SEPARATOR}{schema}/restricted-schema")

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::position::v1::SourceEnd;
-use tidewire_proto::task::v1::{ShardReport, TableState};
+use tidewire_proto::task::v1::TableState;
 use tidewire_shared::{Phase, TopicHold};
 use tonic::Status;
 
@@ -126,14 +126,8 @@ fn lags(task: &pb::Task, end: &SourceEnd) -> Vec<i64> {
 
 /// Whether everything up to `end` is durable at the target.
 fn has_reached(task: &pb::Task, end: &SourceEnd) -> bool {
-    task.reports().any(|report| covers_wal(report, end))
+    task.reports().any(|report| report.delivered_lsn() >= end.lsn)
         && lags(task, end).iter().all(|lag| *lag <= 0)
-}
-
-fn covers_wal(report: &ShardReport, end: &SourceEnd) -> bool {
-    // WAL without changes for the task advances `durable_lsn` only every few seconds. A shard that
-    // is caught up has nothing left to deliver before `source_lsn`.
-    report.durable_lsn >= end.lsn || (report.caught_up && report.source_lsn >= end.lsn)
 }
 
 /// Whether a report taken before `end` was read is already past it. The source was then recreated
@@ -156,7 +150,7 @@ fn has_undiscovered_table(task: &pb::Task, end: &SourceEnd) -> bool {
 #[cfg(test)]
 mod tests {
     use tidewire_proto::position::v1::PartitionEnd;
-    use tidewire_proto::task::v1::PartitionProgress;
+    use tidewire_proto::task::v1::{PartitionProgress, ShardReport};
 
     use super::*;
 
