@@ -89,10 +89,9 @@ groups:
           description: Check the job that runs `tidewire cluster backup`, and whether its token is still valid.
 
       - alert: TidewireNoBackup
-        # Backups are recorded from cluster version 3. The ranges keep a leader change from restarting the 26 hours.
+        # The ranges keep a leader change from restarting the 26 hours.
         expr: |
           max by (cluster) (max_over_time(tidewire_tasks[10m])) > 0
-          and on (cluster) max_over_time(tidewire_cluster_version[10m]) >= 3
           unless on (cluster) max_over_time(tidewire_last_backup_timestamp_seconds[10m])
         for: 26h
         labels: {severity: warning}

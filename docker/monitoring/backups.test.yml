@@ -8,16 +8,11 @@ tests:
     input_series:
       - {series: tidewire_raft_is_leader, values: 1x324}
       - {series: 'tidewire_tasks{cluster="daily"}', values: 1x324}
-      - {series: 'tidewire_cluster_version{cluster="daily"}', values: 3x324}
       - {series: 'tidewire_last_backup_timestamp_seconds{cluster="daily"}', values: 0x287 86400x36}
       - {series: 'tidewire_last_backup_timestamp_seconds{cluster="old"}', values: 0x324}
       - {series: 'tidewire_tasks{cluster="never",instance="c1"}', values: 1x99 stale}
       - {series: 'tidewire_tasks{cluster="never",instance="c2"}', values: _x101 1x223}
-      - {series: 'tidewire_cluster_version{cluster="never"}', values: 3x324}
       - {series: 'tidewire_tasks{cluster="empty"}', values: 0x324}
-      - {series: 'tidewire_cluster_version{cluster="empty"}', values: 3x324}
-      - {series: 'tidewire_tasks{cluster="not-finalized"}', values: 1x324}
-      - {series: 'tidewire_cluster_version{cluster="not-finalized"}', values: 2x324}
     promql_expr_test:
       - expr: &firing count without (alertstate, severity, job) (ALERTS{alertstate="firing"})
         eval_time: 25h

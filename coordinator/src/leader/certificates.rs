@@ -21,7 +21,7 @@ use tonic::Status;
 
 use super::LeaderHandle;
 use crate::config::CoordinatorConfig;
-use crate::raft::{ProposeError, RaftHandle};
+use crate::raft::RaftHandle;
 use crate::{clock, error};
 
 /// Returns the name under which the replicated state knows a member.
@@ -198,9 +198,7 @@ async fn audit_renewal(raft: &RaftHandle, member: &MemberName) -> Result<(), Sta
     let action = "renew certificate".to_owned();
     let kind = CommandKind::RecordAction { object, action, refused: None };
     match raft.propose(RaftCommand::internal(clock::wall_now(), kind)).await {
-        // Cluster version 1 rejects the audit entry. Renew anyway, so that the certificate does not
-        // expire.
-        Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
+        Ok(_) => Ok(()),
         Err(failure) => Err(error::propose_failed(raft, "cluster", failure).await),
     }
 }

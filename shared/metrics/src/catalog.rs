@@ -100,7 +100,7 @@ catalog! {
         RAFT_MEMBER_LAG: GAUGE "tidewire_raft_member_lag_entries" [member];
         /// Unix time at which the API token expires. Absent for a token that never expires.
         TOKEN_EXPIRY: GAUGE "tidewire_token_expiry_timestamp_seconds" [token];
-        /// Unix time of the latest backup. Absent until one is taken at cluster version 3 or later.
+        /// Unix time of the latest backup. Absent until one is taken.
         LAST_BACKUP: GAUGE "tidewire_last_backup_timestamp_seconds" [];
         /// Number of nodes that are `ready`, `silent`, `draining`, `drained` or `gone`.
         NODES: GAUGE "tidewire_nodes" [state];

@@ -110,8 +110,7 @@ pub struct KafkaSecurity {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(transform = needs("key"))]
     pub key_password: Option<SecretRef>,
-    /// Accepts a broker certificate for any host name, provided that `ca` signed it. Requires
-    /// cluster version 2.
+    /// Accepts a broker certificate for any host name, provided that `ca` signed it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_hostname_verification: bool,
 }
