@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_proto::convert::each;
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::{Acknowledgement, Epoch, Fault, ShardId, TaskId, TaskSpec};
+use tidewire_shared::{
+    Acknowledgement, Epoch, Fault, FaultKind, Remedy, ShardId, TaskId, TaskSpec,
+};
 
 use crate::runtime::assignment::{ShardAssignment, generations, rank, shard_id, unreadable};
 use crate::runtime::status::StatusRecorder;
@@ -32,6 +34,13 @@ pub(crate) enum ShardCommand {
 impl ShardCommand {
     /// Parses an assignment.
     pub(crate) fn assign(assign: pb::Assign) -> Result<Self, Fault> {
+        // Such a cluster still admits nodes that cannot read what this one would store.
+        if !assign.may_split_positions {
+            let message = "its upgrade to 0.7.0 is not finalized";
+            return Err(Fault::new(FaultKind::Configuration, "the cluster", message)
+                .remedy(Remedy::run("finalize it", "tidewire cluster finalize-upgrade")));
+        }
+
         let shard = shard_id(&assign.task_id, assign.shard)?;
         let unstarted = assign.unstarted_task_ids.iter().map(|id| id.parse::<TaskId>());
         let acknowledged = assign
@@ -133,5 +142,19 @@ impl ReportBoard {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.statuses().is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assignment_of_a_cluster_below_the_oldest_version_is_refused() {
+        let assign = pb::Assign { may_split_positions: false, ..pb::Assign::default() };
+
+        let Err(fault) = ShardCommand::assign(assign) else { panic!("accepted") };
+
+        assert!(fault.remedy.text().contains("cluster finalize-upgrade"), "{fault}");
     }
 }

@@ -147,21 +147,24 @@ impl LeaderTerm {
             .try_fold(0_u64, |sum, report| Some(sum.saturating_add(lag(report?)?)))
     }
 
-    /// Returns the blocked topics of a copy that show no lag. A shard that cannot read the end of a
-    /// topic reports the copied offset in its place.
+    /// Returns the topics of a copy whose blocked partitions show no lag. A shard that cannot read
+    /// the end of a partition reports the copied offset in its place.
     pub(crate) fn unknown_lag_topics(&self, task: &Task, now: MonotonicTime) -> Vec<String> {
-        let mut topics: BTreeSet<_> = self
-            .observed
-            .topic_problems(task, now)
-            .filter(|problem| problem.blocked && problem.partition.is_none())
-            .map(|problem| &problem.topic)
-            .collect();
         let partitions =
             self.live_reports(task, now).flatten().flat_map(|report| &report.partitions);
-        for partition in partitions.filter(|partition| partition.source > partition.durable) {
-            topics.remove(&partition.topic);
-        }
-        topics.into_iter().cloned().collect()
+        let lagging: BTreeSet<_> = partitions
+            .filter(|progress| progress.source > progress.durable)
+            .flat_map(|progress| [None, Some(progress.partition)].map(|it| (&progress.topic, it)))
+            .collect();
+        let topics: BTreeSet<_> = self
+            .observed
+            .topic_problems(task, now)
+            .filter(|problem| {
+                problem.blocked && !lagging.contains(&(&problem.topic, problem.partition))
+            })
+            .map(|problem| problem.topic.clone())
+            .collect();
+        topics.into_iter().collect()
     }
 
     /// Returns whether a PostgreSQL task would survive a failover of its source.

@@ -121,7 +121,7 @@ async fn uses_of_a_connection_are_audited_first_and_repeats_are_coalesced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_of_a_task_are_audited_and_the_work_of_the_cluster_is_not() {
     let group = group_with_secret("hunter2").await;
-    // It is too old for most of these calls, which are audited all the same.
+    // It fails most of these calls, which are audited all the same.
     let _node = group.connect_node("node-1", 1).await;
     group.apply_with_secret("c1", "orders").await.expect("created");
     group.start_task("c1", "orders").await.expect("started");

@@ -299,6 +299,9 @@ async fn work(
             // Close the stream without reporting a result.
             Some(Work::RewindCopy(order)) if order.places[0].topic == "lost" => return,
             Some(Work::RewindCopy(_)) => Outcome::Rewind(partial_rewind()),
+            Some(Work::Tail(_) | Work::Verify(_) | Work::ReadSourceEnd(_)) => Outcome::Fault(
+                Fault::new(FaultKind::TargetUnreachable, "brokers", "are away").into(),
+            ),
             _ => continue,
         };
         let response =

@@ -4,7 +4,6 @@
 //! Each source partition is copied to the target partition with the same number, which preserves
 //! record order. This crate does no I/O; the node queries the brokers and acts on the results.
 
-pub mod acl_command;
 mod acls;
 pub mod batch_read;
 mod blocks;

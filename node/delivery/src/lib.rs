@@ -21,8 +21,10 @@
 //! * [`log_ends`]: whether a target partition has lost records, or got those of another producer.
 //! * [`log_watch`]: whether it has deleted records too early, or stays behind an open transaction.
 //! * [`signals`]: when such an observation starts a comparison.
+//! * [`acl_command`]: the command that grants a missing right.
 //! * [`isolation`]: the servers from which a drill has cut the node off.
 
+pub mod acl_command;
 pub mod facts;
 pub mod hanging;
 pub mod isolation;

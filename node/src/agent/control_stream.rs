@@ -47,7 +47,7 @@ pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<Session
         None => {
             match supported_version(channel.clone()).await {
                 Ok(supported) => version::check_member("the coordinator", supported)
-                    .map_err(|fault| format!("{fault}; fix: {}", fault.remedy))?,
+                    .map_err(|fault| with_remedy(&fault))?,
                 Err(status) => return redirect_or_error(&status),
             }
             cluster_id::choose(&agent.leader, &agent.config.coordinators).await?
@@ -225,10 +225,14 @@ impl Session<'_> {
             Message::Revoke(revoke) => ShardCommand::revoke(&revoke),
             Message::Prepare(prepare) => ShardCommand::prepare(prepare),
         };
-        let command = command.map_err(|fault: Fault| fault.to_string())?;
+        let command = command.map_err(|fault| with_remedy(&fault))?;
         self.agent.commands.send(command).await.map_err(|_| "the node is stopping".to_owned())?;
         Ok(None)
     }
+}
+
+fn with_remedy(fault: &Fault) -> String {
+    format!("{fault}; fix: {}", fault.remedy)
 }
 
 fn ticker(period: Duration) -> tokio::time::Interval {

@@ -122,11 +122,11 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
         partitions.extend(reported.filter(|partition| is_shown(&partition.topic)).map(
             |progress| {
                 let lag = progress.source.saturating_sub(progress.durable).max(0);
-                let known_lag =
-                    if page.task.has_unknown_lag(&progress.topic) { None } else { lag.number() };
                 let has_problem = with_problems.contains(&progress.topic);
                 let is_blocked = blocked.contains(&(progress.topic.as_str(), None))
                     || blocked.contains(&(progress.topic.as_str(), Some(progress.partition)));
+                let is_unknown = is_blocked && page.task.has_unknown_lag(&progress.topic);
+                let known_lag = if is_unknown { None } else { lag.number() };
                 let verdict = verdicts.get(&progress.topic);
                 Partition {
                     progress,

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_delivery::acl_command::{AclResource, grant_command};
 use tidewire_delivery::new_topic::CLEANUP_POLICY;
 use tidewire_delivery::precheck::topics::{alter_config, alter_config_command};
 use tidewire_shared::documents::spec::KafkaTask;
@@ -10,7 +11,6 @@ use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::CutoverFinding;
-use crate::acl_command::{AclResource, grant_command};
 use crate::configs::compacts;
 use crate::facts::{AclOperation, TopicSettings};
 use crate::retention::{CLEANUP_TIMING, LIMITS, shortfalls};

@@ -1,12 +1,12 @@
 //! Checks the task's ACLs on both clusters. Brokers report authorized operations since Kafka 2.3.
 
+use tidewire_delivery::acl_command::{AclResource, grant_command};
 use tidewire_delivery::precheck::combined;
 use tidewire_shared::documents::spec::{ExistingData, KafkaSecurity, KafkaTask};
 use tidewire_shared::{FaultKind, Remedy};
 
 use super::clusters::without_settings;
 use super::{CopyContext, PrecheckFinding, count, data, listed, partitions};
-use crate::acl_command::{AclResource, grant_command};
 use crate::facts::AclOperation;
 
 /// Maximum resources in one suggested command. They are listed individually because a pattern would

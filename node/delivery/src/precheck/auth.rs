@@ -1,16 +1,10 @@
 //! Reports how a task connects and authenticates to a Kafka cluster.
 
 use tidewire_shared::documents::spec::{KafkaSecurity, Sasl, SaslMechanism, SecurityProtocol};
-use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::PrecheckFinding;
-
-/// Returns the ACL principal as a shell word, or `User:NAME` if it is unknown.
-pub fn principal(security: &KafkaSecurity) -> String {
-    shell_word(security.principal().as_deref().unwrap_or("User:NAME"))
-}
 
 /// Describes a successful login and warns if a password or token is sent unencrypted.
 fn login(side: &str, security: &KafkaSecurity) -> PrecheckFinding {

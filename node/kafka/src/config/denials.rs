@@ -1,6 +1,6 @@
 //! The errors and remedies for ACLs that the task's user lacks.
 
-use tidewire_copy::acl_command::{AclResource, grant_command};
+use tidewire_delivery::acl_command::{AclResource, grant_command};
 use tidewire_shared::{Fault, Remedy};
 
 use super::KafkaSettings;

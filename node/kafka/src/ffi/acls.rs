@@ -8,8 +8,8 @@ use rdkafka_sys::{
     rd_kafka_ResourcePatternType_t as Pattern, rd_kafka_ResourceType_t as Resource,
 };
 use tidewire_copy::Acl;
-use tidewire_copy::acl_command::AclResource;
 use tidewire_copy::facts::AclOperation;
+use tidewire_delivery::acl_command::AclResource;
 
 use super::accessors::{self, AclBindingRef};
 use super::client::NativeClient;

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_copy::Acl;
-use tidewire_copy::acl_command::AclResource;
 use tidewire_copy::cutover::ClusterAcls;
 use tidewire_copy::facts::AclOperation;
+use tidewire_delivery::acl_command::AclResource;
 use tidewire_shared::Fault;
 
 use super::KafkaAdmin;

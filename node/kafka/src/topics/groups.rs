@@ -5,9 +5,9 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_copy::acl_command::AclResource;
 use tidewire_copy::facts::AclOperation;
 use tidewire_copy::{GroupMembership, PartitionKey};
+use tidewire_delivery::acl_command::AclResource;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::group_client::GroupAccess;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_copy::SourceTopic;
-use tidewire_copy::acl_command::AclResource;
 use tidewire_copy::facts::{TopicSetting, TopicSettings};
+use tidewire_delivery::acl_command::AclResource;
 use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Fault, RetryClass, TopicId};
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_copy::acl_command::AclResource;
+use tidewire_delivery::acl_command::AclResource;
 use tidewire_shared::{Fault, RetryClass};
 
 use super::{KafkaAdmin, OffsetSpec, tuning};

@@ -144,8 +144,9 @@ impl TaskWait {
             Some(format!("{}: {}", problem.object, problem.message))
         } else {
             let mut tables = task.reports().flat_map(|report| &report.tables);
-            tables.find_map(|table| {
-                TableReport::try_from(table.clone()).ok()?.describe_if_held_back()
+            tables.find_map(|table| match TableReport::try_from(table.clone()) {
+                Ok(table) => table.describe_if_held_back(),
+                Err(error) => Some(format!("table {}: {error}", table.name)),
             })
         }
     }

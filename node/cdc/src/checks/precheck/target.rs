@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_delivery::acl_command::{AclResource, grant_command};
 use tidewire_delivery::facts::{KafkaRelease, OtherTask, TargetPrecheck, TopicFacts};
-use tidewire_delivery::precheck::auth::{connection, principal};
+use tidewire_delivery::precheck::auth::connection;
 use tidewire_delivery::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, check_release};
 use tidewire_delivery::precheck::topics::{SettingProblem, alter_config, topics_command};
 use tidewire_delivery::precheck::{PrecheckFinding, combined, lines, listed, network};
@@ -249,11 +250,9 @@ fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> PrecheckFindi
         refused.iter().map(|(topic, fault)| format!("{topic}: {}", fault.message)).collect();
     let remedy = if first.remedy.is_empty() {
         let brokers = spec.target.brokers.join(",");
-        let command = format!(
-            "kafka-acls.sh --bootstrap-server {brokers} --add --allow-principal {} --producer \
-             --topic {topic}",
-            principal(&spec.target.security)
-        );
+        let principal = spec.target.security.principal();
+        let options = AclResource::Topic.options(&[topic]);
+        let command = grant_command(&brokers, principal.as_deref(), &["Write"], &options);
         Remedy::run("let the task's user write to the topic", command)
     } else {
         first.remedy.clone()
