@@ -128,7 +128,7 @@ fn drain_lasts_as_long_as_its_drill_and_stages_never_repeat() {
     assert!(!is_drained_after(&mut cluster, 1, DrillStage::Finished));
     assert!(!is_drained_after(&mut cluster, 1, DrillStage::Recovering));
     let results: Vec<_> = cluster.state.drills().map(Drill::result).collect();
-    assert_eq!(results, [Some("failed")], "a drill without checks has not passed");
+    assert_eq!(results, [Some(DrillResult::Failed)], "a drill without checks has not passed");
 }
 
 #[test]
