@@ -22,7 +22,7 @@ impl AclResource {
 }
 
 /// Returns the command that allows `operations` on the resources that `options` name. An unknown
-/// principal becomes a placeholder.
+/// principal is written as `User:NAME`.
 #[must_use]
 pub fn grant_command(
     brokers: &str,

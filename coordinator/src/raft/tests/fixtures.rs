@@ -1,7 +1,7 @@
 //! Reads the log entries, states and Raft messages that earlier releases wrote.
 //!
-//! Each fixture must decode to a value given by field name, which detects reordered fields. What the
-//! previous release reads during a rolling upgrade must also encode to the same bytes again.
+//! Each fixture must decode to a value given by field name, which detects reordered fields. What
+//! the previous release reads during a rolling upgrade must also encode to the same bytes again.
 //! docs/development/stored-data.md explains how to add one.
 
 use std::collections::{BTreeMap, BTreeSet};

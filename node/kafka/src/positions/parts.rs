@@ -176,7 +176,8 @@ impl PositionParts {
     }
 }
 
-/// Collects the parts of positions from the records of the positions topic, in the order of the log.
+/// Collects the parts of positions from the records of the positions topic, in the order of the
+/// log.
 ///
 /// A read can end between the parts of a transaction and its position record. A part therefore
 /// counts only once that record follows. A deleted position keeps the parts of its last record.
