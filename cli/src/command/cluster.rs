@@ -2,6 +2,7 @@
 
 use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::version::{NEWEST, RELEASE};
 
 use super::{backup, membership, setup};
 use crate::args::{ClusterCommand, CommonArgs};
@@ -26,6 +27,14 @@ async fn finalize_upgrade(client: &AdminClient, format: OutputFormat) -> Result<
     let response = client.call("cluster", request, Admin::finalize_upgrade).await?;
     let version = response.cluster_version;
     let raised = response.raised;
+    // A leader of the previous release knows no newer version, so it finds nothing to do.
+    if !raised && version < NEWEST {
+        let reason =
+            format!("stays at version {version}, because its leader supports no newer one");
+        return Err(CommandError::refused("cluster", reason)
+            .remedy(format!("start every coordinator with {RELEASE}, then retry")));
+    }
+
     let view = serde_json::json!({"clusterVersion": version, "raised": raised});
     let verb = if raised { "raised to" } else { "is already" };
     print(format, &view, |_| format!("cluster version {verb} {version}"))

@@ -62,6 +62,7 @@ impl Upgrade<'_> {
         self.roll_back("c1")?;
         self.make_leader("c1")?;
         ensure!(self.task.cluster.task("written-by-new")?["phase"] == "NotStarted");
+        self.ensure_refused(FINALIZE, "its leader supports no newer one")?;
         self.hold_an_election_across_releases()?;
         self.upgrade("c1")
     }
