@@ -73,6 +73,8 @@ fn syntax_problem(text: &str, error: &Error) -> DocumentProblem {
         "use single quotes, in which a backslash is an ordinary character"
     } else if message.contains("unknown anchor") {
         "put a pattern that begins with * in quotes, as in '*.*'"
+    } else if message.contains("comments must be separated") {
+        "put a space before the #"
     } else {
         "fix the YAML syntax: indent with spaces, and put a space after the colon in `key: value`"
     };

@@ -48,6 +48,11 @@ const CASES: &[(&str, &str, &str)] = &[
         "  database: 2024",
         "6:13: source.database: expected a string, found a number; put it in quotes",
     ),
+    (
+        "  database: shop",
+        "  database: 'shop'# note",
+        "6:19: comments must be separated from other tokens by whitespace; put a space before the #",
+    ),
     ("  database: shop", "  database: \"\"", "6:13: source.database: is empty; provide a value"),
     (
         "  database: shop\n",
