@@ -39,6 +39,19 @@ pub fn compare_rule(table: TableOid, rule: &TableRule, tables: &mut TableStates)
     if let Some(message) = values.as_deref().or(rows) {
         tables.apply(table, TableEvent::Drifted(DriftCause::RuleChanged, message));
     }
+    if holds_rows && let Some(name) = unobserved_release(&entry, rule) {
+        let message = format!("column {name} is newly selected");
+        tables.apply(table, TableEvent::Drifted(DriftCause::ColumnChanged, &message));
+    }
+}
+
+/// Returns a column that `rule` releases, and that was held back before any observation of the
+/// catalog had it. The next observation would take it for a new column whose values were delivered.
+fn unobserved_release<'e>(entry: &'e CatalogEntry, rule: &TableRule) -> Option<&'e str> {
+    let observed = || entry.definition.iter().flat_map(|definition| &definition.columns);
+    entry.held_columns.iter().map(|held| held.name.as_str()).find(|name| {
+        rule.includes_column(name) == Ok(true) && observed().all(|column| column.name != *name)
+    })
 }
 
 /// Whether replacing the rule of a table changes the rows or values that its topic should hold.
@@ -136,7 +149,7 @@ fn hash(value: &serde_json::Value) -> u32 {
 #[cfg(test)]
 mod tests {
     use tidewire_shared::documents::spec::{ObjectRule, TableName};
-    use tidewire_shared::positions::table_catalog::TableDefinition;
+    use tidewire_shared::positions::table_catalog::{HeldColumn, TableDefinition};
 
     use super::*;
     use crate::tables::table_rules::TaskTables;
@@ -144,11 +157,21 @@ mod tests {
     const TABLE: TableOid = TableOid(1);
 
     fn is_drift(edit: fn(&mut ObjectRule)) -> bool {
+        after_edit(edit).has_drift(TABLE, DriftCause::RuleChanged)
+    }
+
+    /// The table has the observed column `email`. Only the stream has shown the held column `copy`.
+    fn after_edit(edit: fn(&mut ObjectRule)) -> TableStates {
         let column =
             ColumnDefinition { name: "email".into(), is_delivered: true, ..Default::default() };
         let mut states = TableStates::default();
         states.describe(TABLE, |entry| {
             entry.has_records = true;
+            entry.held_columns = vec![HeldColumn {
+                name: "copy".into(),
+                original: "secret".into(),
+                original_table: "s.t".into(),
+            }];
             entry.definition =
                 Some(TableDefinition { columns: vec![column], ..Default::default() });
         });
@@ -165,7 +188,7 @@ mod tests {
                 &mut states,
             );
         }
-        states.has_drift(TABLE, DriftCause::RuleChanged)
+        states
     }
 
     fn mask(column: &str) -> Mask {
@@ -178,6 +201,16 @@ mod tests {
         assert!(is_drift(|rule| rule.columns.exclude.push("email".into())));
         assert!(is_drift(|rule| rule.rename.columns = [("email".into(), "mail".into())].into()));
         assert!(is_drift(|rule| rule.filter = "id > 1".into()));
+    }
+
+    #[test]
+    fn release_of_a_held_column_is_drift_before_the_column_is_observed() {
+        let is_reported = |edit| after_edit(edit).has_drift(TABLE, DriftCause::ColumnChanged);
+
+        assert!(is_reported(|rule| rule.rename.columns = [("copy".into(), "copy".into())].into()));
+        assert!(is_reported(|rule| rule.masks.push(mask("copy"))));
+        assert!(!is_reported(|rule| rule.columns.exclude.push("copy".into())));
+        assert!(!is_reported(|_| {}));
     }
 
     #[test]
