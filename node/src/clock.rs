@@ -20,12 +20,12 @@ pub(crate) fn set_leader_time(time: WallTime) {
     LEADER_ORIGIN_MS.store(origin_ms, Ordering::Relaxed);
 }
 
-/// Returns the leader's wall-clock time, if it is known to differ from this node's.
-pub(crate) fn differing_leader_time() -> Option<WallTime> {
+/// Returns the leader's wall-clock time, if it is known to differ from `reading`, a time from this
+/// node's clock. The clock itself proves nothing, because it may have been set since.
+pub(crate) fn differing_leader_time(reading: WallTime) -> Option<WallTime> {
     let origin_ms = LEADER_ORIGIN_MS.load(Ordering::Relaxed);
-    let now = ClockReading::now();
-    let leader_time = WallTime::from_millis(origin_ms.saturating_add(now.monotonic.as_millis()));
-    (origin_ms != 0 && leader_time.abs_diff(now.wall) >= MIN_OFFSET).then_some(leader_time)
+    let leader_time = WallTime::from_millis(origin_ms.saturating_add(monotonic_now().as_millis()));
+    (origin_ms != 0 && leader_time.abs_diff(reading) >= MIN_OFFSET).then_some(leader_time)
 }
 
 /// A simultaneous reading of both clocks. Durations use the monotonic one, which cannot be
@@ -50,5 +50,18 @@ impl ClockReading {
     /// Converts a monotonic time that is not later than this reading to wall-clock time.
     pub(crate) fn to_wall(self, time: MonotonicTime) -> WallTime {
         self.wall - self.monotonic.since(time)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_reading_differs_from_the_leader_after_the_clock_is_set() {
+        set_leader_time(wall_now());
+
+        assert!(differing_leader_time(wall_now() - Duration::from_hours(2)).is_some());
+        assert!(differing_leader_time(wall_now()).is_none());
     }
 }

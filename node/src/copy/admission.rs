@@ -58,10 +58,10 @@ pub(super) struct TargetTopic {
 }
 
 impl TargetTopic {
-    /// Fails if a record violates a limit only by this node's clock. The task must then neither
-    /// skip the record nor relax the limit.
-    fn check_clock(&self, shape: RecordShape) -> Result<(), Fault> {
-        match differing_leader_time() {
+    /// Fails if a record violates a limit only by this node's time `now`. The task must then
+    /// neither skip the record nor relax the limit.
+    fn check_clock(&self, shape: RecordShape, now: WallTime) -> Result<(), Fault> {
+        match differing_leader_time(now) {
             Some(leader_time) if self.limits.check(shape, leader_time).is_none() => {
                 Err(Fault::wrong_clock(&format!("topic {}", self.copied.target)))
             }
@@ -180,7 +180,7 @@ impl RecordAdmission {
             if self.refresh_limits(slot.target, now)? {
                 continue;
             }
-            self.topics[slot.target].check_clock(shape)?;
+            self.topics[slot.target].check_clock(shape, now)?;
             if self.relax(slot.target, violation)? {
                 continue;
             }
