@@ -150,20 +150,20 @@ impl LeaderTerm {
     /// Returns the topics of a copy whose blocked partitions show no lag. A shard that cannot read
     /// the end of a partition reports the copied offset in its place.
     pub(crate) fn unknown_lag_topics(&self, task: &Task, now: MonotonicTime) -> Vec<String> {
-        let partitions =
-            self.live_reports(task, now).flatten().flat_map(|report| &report.partitions);
-        let lagging: BTreeSet<_> = partitions
-            .filter(|progress| progress.source > progress.durable)
-            .flat_map(|progress| [None, Some(progress.partition)].map(|it| (&progress.topic, it)))
-            .collect();
-        let topics: BTreeSet<_> = self
+        // A problem without a partition blocks its whole topic.
+        let mut blocked: BTreeSet<_> = self
             .observed
             .topic_problems(task, now)
-            .filter(|problem| {
-                problem.blocked && !lagging.contains(&(&problem.topic, problem.partition))
-            })
-            .map(|problem| problem.topic.clone())
+            .filter(|problem| problem.blocked)
+            .map(|problem| (&problem.topic, problem.partition))
             .collect();
+        let partitions =
+            self.live_reports(task, now).flatten().flat_map(|report| &report.partitions);
+        for lagging in partitions.filter(|progress| progress.source > progress.durable) {
+            blocked.remove(&(&lagging.topic, None));
+            blocked.remove(&(&lagging.topic, Some(lagging.partition)));
+        }
+        let topics: BTreeSet<_> = blocked.into_iter().map(|(topic, _)| topic.clone()).collect();
         topics.into_iter().collect()
     }
 
