@@ -2,17 +2,19 @@
 //!
 //! A pin is the ID and the partition count of a topic, as the shard's position records them.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidewire_delivery::log_ends::{LogEnds, StoredEnds};
 use tidewire_delivery::obstacles::ObstacleSide;
 use tidewire_delivery::signals::ComparisonSignal;
-use tidewire_delivery::startup::PinPolicy;
+use tidewire_delivery::startup::{PinPolicy, TopicPin};
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_kafka::{IsolationLevel, TopicIdentityChecker, topics};
-use tidewire_proto::position::v1::TopicPin;
+use tidewire_proto::position::v1 as pb;
 use tidewire_shared::{Fault, FaultKind, TopicId};
+use tokio::sync::watch;
 
 use super::exit::{PartResult, PipelineExit, RestartReason};
 use super::jobs::{JobReporter, PeriodicJob};
@@ -56,7 +58,7 @@ impl SharedLogEnds {
     }
 
     /// Adopts the ends in the pins of a position record.
-    pub(super) fn restore(&self, pins: &[TopicPin]) {
+    pub(super) fn restore(&self, pins: &[pb::TopicPin]) {
         let mut ends = self.lock();
         for pin in pins {
             let offsets = pin.end_offsets.clone().into_iter().collect();
@@ -66,10 +68,41 @@ impl SharedLogEnds {
     }
 }
 
+/// A shared handle to the pins of the topics that a pipeline writes to.
+#[derive(Clone, Debug)]
+pub(crate) struct WatchedPins(watch::Sender<BTreeMap<String, TopicPin>>);
+
+impl WatchedPins {
+    pub(crate) fn new<'a>(pins: impl IntoIterator<Item = &'a TopicPin>) -> Self {
+        let by_name = pins.into_iter().map(|pin| (pin.name.clone(), pin.clone()));
+        Self(watch::Sender::new(by_name.collect()))
+    }
+
+    /// Adds or replaces the pin of a topic.
+    pub(crate) fn set(&self, pin: TopicPin) {
+        self.0.send_modify(|pins| drop(pins.insert(pin.name.clone(), pin)));
+    }
+
+    fn len(&self) -> usize {
+        self.0.borrow().len()
+    }
+
+    fn identities(&self) -> Vec<topics::IdentifiedTopic> {
+        let pins = self.0.borrow();
+        let identities = pins.values().map(|pin| topics::IdentifiedTopic {
+            name: pin.name.clone(),
+            id: pin.id,
+            partitions: pin.partitions,
+            fully_replicated: true,
+        });
+        identities.collect()
+    }
+}
+
 /// Detects target topics that were deleted, recreated or repartitioned.
 pub(crate) struct TargetMonitor {
     pub(crate) identity: TopicIdentityChecker,
-    pub(crate) pins: Vec<topics::IdentifiedTopic>,
+    pub(crate) pins: WatchedPins,
     /// Which topic changes the task tolerates.
     pub(crate) policy: PinPolicy,
     /// Receives the polled end offsets, if the route has them polled here.
@@ -95,7 +128,8 @@ impl BlockingPart for TargetMonitor {
         // The target of a copy task is expected to grow with its source.
         let is_copy = self.policy == PinPolicy::Mirrored;
         let restart = Ok(Some(PipelineExit::Restart(RestartReason::TargetTopics)));
-        match self.identity.check(&self.pins, self.policy, timeout) {
+        let pins = self.pins.identities();
+        match self.identity.check(&pins, self.policy, timeout) {
             // Startup decides whether the other tables can continue without a deleted topic.
             Err(fault) if fault.kind == FaultKind::TargetState && !is_copy => restart,
             // The producer has a longer timeout. Until it expires, report what the task is waiting
@@ -107,7 +141,7 @@ impl BlockingPart for TargetMonitor {
             Ok(true) if !is_copy => restart,
             Ok(_) => {
                 self.telemetry.set_obstacle(ObstacleSide::Target, None);
-                self.poll_offsets();
+                self.poll_offsets(&pins);
                 Ok(None)
             }
         }
@@ -117,9 +151,9 @@ impl BlockingPart for TargetMonitor {
 impl TargetMonitor {
     /// Runs those polls of the target partitions that are due. Each reports its errors under its
     /// own job.
-    fn poll_offsets(&mut self) {
+    fn poll_offsets(&mut self, pins: &[topics::IdentifiedTopic]) {
         let mut partitions = Vec::new();
-        for pin in &self.pins {
+        for pin in pins {
             partitions.extend((0..pin.partitions).map(|number| (pin.name.as_str(), number)));
         }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 pub(crate) use fenced::FencedSink;
 pub(crate) use leased::LeasedSink;
+use tidewire_delivery::shard_record::WrittenTopic;
 use tidewire_delivery::startup::PositionEntry;
 use tidewire_kafka::{ProducerRecord, QueueStatus, SendOutcome, WholeBatch};
 use tidewire_shared::status::report::PositionHint;
@@ -18,6 +19,7 @@ use tidewire_shared::{Fault, FaultKind};
 
 use super::kill::KillSwitch;
 use super::positions::{SealedPosition, StoredPosition};
+use super::target::SinkTopic;
 
 /// A record and its destination topic.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +36,28 @@ pub(crate) enum Sink {
 }
 
 impl Sink {
+    /// Appends a topic to the sink's list.
+    pub(crate) fn add_topic(&mut self, topic: &SinkTopic) {
+        match self {
+            Self::Fenced(sink) => {
+                let handle = sink.producer.register_topic(&topic.name, topic.compression);
+                sink.topics.push(handle);
+            }
+            Self::Leased(sink) => {
+                sink.producer.topic(&topic.name, topic.compression);
+            }
+        }
+    }
+
+    /// Notes that the next position has a new or changed pin for `topic`. `adopted` has the end
+    /// offsets of a topic that existed before the shard needed it.
+    pub(crate) fn note_pin(&mut self, topic: &str, adopted: Option<WrittenTopic>) {
+        if let Self::Fenced(sink) = self {
+            sink.positions.changed_pins.insert(topic.to_owned());
+            sink.positions.provenance.topics.extend(adopted.map(|ends| (topic.to_owned(), ends)));
+        }
+    }
+
     /// Begins the group of records that the next [`Sink::commit`] makes durable.
     pub(crate) fn begin(&mut self) -> Result<(), Fault> {
         match self {

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use tidewire_delivery::startup::{PinPolicy, PositionEntry, SourcePosition, TopicPin};
 use tidewire_delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
-use tidewire_kafka::topics::IdentifiedTopic;
 use tidewire_kafka::{
     EndReport, Idempotence, KafkaSettings, PlainProducer, PositionRead, PositionsTopic,
     TopicIdentityChecker, TransactionalClient, TransactionalProducer, positions,
@@ -30,7 +29,7 @@ use super::blocking::blocking;
 use super::data_path::PathChoice;
 use super::delivery::SharedSizeLimit;
 use super::kill::KillSwitch;
-use super::monitor::{SharedLogEnds, TARGET_OFFSETS, TargetMonitor};
+use super::monitor::{SharedLogEnds, TARGET_OFFSETS, TargetMonitor, WatchedPins};
 use super::positions::{
     DetailLog, PositionWriter, StoredPosition, WriterProvenance, entry, report as report_position,
     standalone_record, tables_of,
@@ -381,6 +380,7 @@ impl TargetSide {
             splitter: Default::default(),
             provenance: self.provenance.clone(),
             log_ends: self.log_ends.clone(),
+            changed_pins: BTreeSet::new(),
         })
     }
 
@@ -440,15 +440,9 @@ impl TargetSide {
     ) -> TargetMonitor {
         let written: BTreeSet<&str> = written.iter().map(|topic| topic.name.as_str()).collect();
         let pins = claim.topics.iter().filter(|pin| written.contains(pin.name.as_str()));
-        let identities = pins.map(|pin| IdentifiedTopic {
-            name: pin.name.clone(),
-            id: pin.id,
-            partitions: pin.partitions,
-            fully_replicated: true,
-        });
         TargetMonitor {
             identity: client,
-            pins: identities.collect(),
+            pins: WatchedPins::new(pins),
             policy,
             log_ends: self
                 .log_ends

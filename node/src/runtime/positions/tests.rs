@@ -35,6 +35,7 @@ impl Partition {
             splitter: Default::default(),
             log_ends: Some(SharedLogEnds::default()),
             provenance: WriterProvenance::default(),
+            changed_pins: Default::default(),
         };
         Self { writer, records: Vec::new() }
     }

@@ -36,7 +36,7 @@ impl<'a, P> From<&'a PositionEntry<P>> for SealedPosition<'a, P> {
     }
 }
 
-/// Writes the position records of one pipeline. They all have the same pins.
+/// Writes the position records of one pipeline.
 #[derive(Debug)]
 pub(crate) struct PositionWriter {
     pub(crate) topic: TopicHandle,
@@ -51,6 +51,8 @@ pub(crate) struct PositionWriter {
     pub(crate) splitter: PositionSplitter,
     pub(crate) log_ends: Option<SharedLogEnds>,
     pub(crate) provenance: WriterProvenance,
+    /// The topics whose pins are new or have changed since the last position.
+    pub(crate) changed_pins: BTreeSet<String>,
 }
 
 /// The details in a PostgreSQL shard's position records that show other tasks, and the shard's own
@@ -120,8 +122,9 @@ impl PositionWriter {
         };
         let position = entry.position.by_route();
         let is_split = !self.details.parts.is_empty() || position.is_large(entry.topics.len());
+        let changed_pins = std::mem::take(&mut self.changed_pins);
         if is_split {
-            self.update_pins(&entry.topics);
+            self.update_pins(&entry.topics, changed_pins);
             let parts = &mut self.details.parts;
             record.split = Some(self.splitter.split(position, changed_topics, parts));
         } else {
@@ -131,12 +134,12 @@ impl PositionWriter {
         record
     }
 
-    /// Updates the parts of the pins, which must be sorted by name. After the first position, only
-    /// their end offsets can change.
-    fn update_pins(&mut self, pins: &[TopicPin]) {
-        let changed = self.log_ends.as_ref().map(|ends| ends.lock().take_changed());
+    /// Updates the parts of the pins, which must be sorted by name. After the first position, those
+    /// are only the `changed` pins, and those whose end offsets have changed.
+    fn update_pins(&mut self, pins: &[TopicPin], mut changed: BTreeSet<String>) {
+        changed.extend(self.log_ends.iter().flat_map(|ends| ends.lock().take_changed()));
         if self.splitter.has_split() {
-            for name in changed.into_iter().flatten() {
+            for name in changed {
                 if let Ok(index) = pins.binary_search_by(|pin| pin.name.cmp(&name)) {
                     let part = pin_part(self.stored_pin(&pins[index]));
                     self.details.parts.set(PartKind::TargetTopic, &name, &part);

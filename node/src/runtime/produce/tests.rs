@@ -285,6 +285,7 @@ fn sink(mut producer: FakeProducer, telemetry: &ShardTelemetry, spare: &SparePro
         splitter: Default::default(),
         log_ends: None,
         provenance: Default::default(),
+        changed_pins: Default::default(),
     };
     let target = KafkaTarget { brokers: vec!["kafka:9092".to_owned()], ..KafkaTarget::default() };
     let settings = KafkaSettings::new(&target, Limits::default().record_bytes).unwrap();
