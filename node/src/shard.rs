@@ -23,7 +23,7 @@ use crate::runtime::status::StatusRecorder;
 /// A shard command from the leader.
 #[derive(Clone, Debug)]
 pub(crate) enum ShardCommand {
-    /// Run the shard under the assignment's epoch.
+    /// Run the shard under the assignment's epoch, or update it if it already does.
     Run(Box<ShardAssignment>),
     /// Warm up connections ahead of an assignment, and log the reason for the move if there is one.
     Prepare { shard: ShardId, epoch: Epoch, spec: Box<TaskSpec>, reason: String },
@@ -59,6 +59,7 @@ impl ShardCommand {
                 .ok_or_else(|| unreadable_assignment("the task is missing"))?
                 .try_into()
                 .map_err(unreadable_assignment)?,
+            revision: assign.revision,
             ordinal: assign.ordinal,
             record: assign.record,
             lineage: assign.lineage,

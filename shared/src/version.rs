@@ -56,6 +56,8 @@ impl Feature {
     pub const FILTER_ON: Self = Self::new(8, "`source.filterOn`");
     /// Removing the verdict on a cut-over topic with the command that resumes the topic.
     pub const REOPENED_VERDICTS: Self = Self::new(8, "ending the verdict on a resumed topic");
+    /// Sending requests and some edits to a shard's owner under its current epoch.
+    pub const LIVE_UPDATES: Self = Self::new(8, "updating a task without a restart");
 
     /// Declares a feature. It stops compiling once every supported member has it.
     const fn new(version: u32, name: &'static str) -> Self {

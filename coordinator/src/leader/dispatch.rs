@@ -109,6 +109,7 @@ fn build_message(
             epoch,
             spec,
             revision,
+            last_request: _,
             ordinal,
             first,
             count,

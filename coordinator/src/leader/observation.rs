@@ -23,6 +23,9 @@ pub(super) fn observation(report: ShardReport) -> core::ShardObservation {
 
     core::ShardObservation {
         epoch: report.epoch,
+        received: report.received,
+        revision: report.revision,
+        snapshot_request: report.snapshot_request,
         phase: match report.phase {
             ShardPhase::Initializing => core::ObservedShardPhase::Initializing,
             ShardPhase::Synchronizing => core::ObservedShardPhase::Synchronizing,

@@ -42,6 +42,20 @@ impl ShardThrottle {
         Self { bytes, rows, shards: u64::from(shards.max(1)) }
     }
 
+    /// Changes the limits. A bucket keeps its balance, so a change grants no burst and forgives no
+    /// debt. The bucket of a new limit starts full.
+    pub fn set_limits(&mut self, now: Duration, limits: &Limits) {
+        let rates = [limits.bytes_per_second.0, limits.rows_per_second];
+        for (bucket, per_second) in [&mut self.bytes, &mut self.rows].into_iter().zip(rates) {
+            *bucket = match *bucket {
+                Some(old) if per_second > 0 => {
+                    Some(Bucket { per_second, tokens: old.tokens(now), updated_at: now })
+                }
+                _ => Bucket::full(per_second),
+            };
+        }
+    }
+
     /// Returns the delay before the next batch may be sent. `now` must be monotonic.
     #[must_use]
     pub fn wait(&self, now: Duration) -> Duration {
@@ -135,6 +149,20 @@ mod tests {
         assert_eq!(throttle.wait(ms(500)), Duration::ZERO);
         throttle.spend(ms(60_000), 0, 200);
         assert_eq!(throttle.wait(ms(60_000)), ms(1_000), "the burst is capped at one second");
+    }
+
+    #[test]
+    fn new_limit_applies_to_the_remaining_debt() {
+        let mut throttle = ShardThrottle::new(&limits(0, 100), 1);
+        throttle.spend(ms(0), 0, 400);
+        throttle.set_limits(ms(1_000), &limits(0, 100));
+        assert_eq!(throttle.wait(ms(1_000)), ms(2_000));
+        throttle.set_limits(ms(1_000), &limits(0, 1_000));
+        assert_eq!(throttle.wait(ms(1_000)), ms(200));
+        throttle.set_limits(ms(1_000), &limits(50, 0));
+        assert_eq!(throttle.wait(ms(1_000)), Duration::ZERO);
+        throttle.spend(ms(1_000), 100, 0);
+        assert_eq!(throttle.wait(ms(1_000)), ms(1_000));
     }
 
     #[test]

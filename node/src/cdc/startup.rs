@@ -67,6 +67,7 @@ impl<'a> PostgresStartup<'a> {
         node: &NodeName,
         state: CdcState,
         other_tasks: OtherTasks,
+        _updates: tokio::sync::watch::Receiver<Arc<ShardAssignment>>,
     ) -> Result<Self, Fault> {
         let known_topics = std::mem::take(&mut state.lock().reusable_topics);
         Ok(Self {

@@ -1,11 +1,14 @@
 //! A shard's assignment to this node, and the parsing of its parts from the leader's messages.
 
+use std::sync::Arc;
+
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::position::v1::Lineage;
-use tidewire_shared::status::report::PositionHint;
+use tidewire_shared::status::report::{AssignmentVersion, PositionHint};
 use tidewire_shared::{
     Acknowledgement, Epoch, Fault, FaultKind, ShardId, ShardRank, SnapshotRequest, TaskId, TaskSpec,
 };
+use tokio::sync::watch;
 
 /// A shard as assigned to this node.
 #[derive(Clone, Debug)]
@@ -13,6 +16,8 @@ pub(crate) struct ShardAssignment {
     pub(crate) shard: ShardId,
     pub(crate) epoch: Epoch,
     pub(crate) spec: TaskSpec,
+    /// The revision of the document that `spec` comes from. 0 for a stopped shard.
+    pub(crate) revision: u64,
     /// Selects the shard's partition of the positions topic.
     pub(crate) ordinal: u64,
     /// The location of the latest position record known to the coordinators.
@@ -41,6 +46,48 @@ pub(crate) struct ShardAssignment {
     pub(crate) backup_at_ms: i64,
     /// The tasks that have no position in the restored backup, and have not run since the restore.
     pub(crate) unstarted_tasks: Vec<TaskId>,
+}
+
+impl ShardAssignment {
+    pub(crate) fn version(&self) -> AssignmentVersion {
+        let requests = self.snapshot_requests.iter().chain(&self.repair_requests);
+        let last_request = requests.map(|request| request.id).max().unwrap_or(0);
+        AssignmentVersion { revision: self.revision, last_request }
+    }
+
+    /// Returns this assignment with the document and the requests of `update`, which has the same
+    /// epoch. Returns `None` if `update` is a repetition, or was overtaken by this assignment.
+    pub(crate) fn updated(&self, update: Self) -> Option<Self> {
+        if update.version() == self.version() || !update.version().includes(self.version()) {
+            return None;
+        }
+        Some(Self {
+            spec: update.spec,
+            revision: update.revision,
+            lineage: update.lineage,
+            needs_own_topics: update.needs_own_topics,
+            snapshot_requests: update.snapshot_requests,
+            repair_requests: update.repair_requests,
+            ..self.clone()
+        })
+    }
+}
+
+/// The assignments that reach a shard after its pipeline has started. The default has none.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AssignmentUpdates(Option<watch::Receiver<Arc<ShardAssignment>>>);
+
+impl AssignmentUpdates {
+    /// Follows the values that `updates` has not marked as seen.
+    pub(crate) fn new(updates: watch::Receiver<Arc<ShardAssignment>>) -> Self {
+        Self(Some(updates))
+    }
+
+    /// Returns the newest assignment, unless an earlier call has returned it.
+    pub(crate) fn take_new(&mut self) -> Option<Arc<ShardAssignment>> {
+        let newest = self.0.as_mut()?.borrow_and_update();
+        newest.has_changed().then(|| Arc::clone(&newest))
+    }
 }
 
 /// A shard that was replaced by resharding.

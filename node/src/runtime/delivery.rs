@@ -18,6 +18,7 @@ use tidewire_shared::{Bottleneck, Fault, FaultKind};
 use tidewire_supervisor::fault_point;
 use tokio::sync::watch;
 
+use super::assignment::AssignmentUpdates;
 use super::kill::KillSwitch;
 use super::memory;
 use super::positions::{SealedPosition, StoredPosition};
@@ -102,6 +103,7 @@ pub(crate) struct DeliveryParts<C> {
     pub(crate) route_writer: C,
     pub(crate) sink: Sink,
     pub(crate) throttle: ShardThrottle,
+    pub(crate) updates: AssignmentUpdates,
     pub(crate) size_limit: SharedSizeLimit,
 }
 
@@ -295,11 +297,12 @@ pub(super) struct DeliveryLoop<C> {
     route_writer: C,
     writer: TransactionWriter,
     throttle: ShardThrottle,
+    updates: AssignmentUpdates,
 }
 
 impl<C: RouteWriter> DeliveryLoop<C> {
     pub(super) fn new(parts: DeliveryParts<C>, kill: KillSwitch) -> Self {
-        let DeliveryParts { route_writer, sink, throttle, size_limit } = parts;
+        let DeliveryParts { route_writer, sink, throttle, updates, size_limit } = parts;
         let now = Instant::now();
         let writer = TransactionWriter {
             sink,
@@ -312,11 +315,21 @@ impl<C: RouteWriter> DeliveryLoop<C> {
             memory: memory::share(),
             timer: route_writer.telemetry().timer.clone(),
         };
-        Self { route_writer, writer, throttle }
+        Self { route_writer, writer, throttle, updates }
+    }
+
+    /// Takes the rate limits and the lineage of a new assignment. The lineage has the revision, by
+    /// which a restore notices that its backup lacks an edit.
+    fn follow_updates(&mut self) {
+        if let Some(assignment) = self.updates.take_new() {
+            self.throttle.set_limits(self.writer.elapsed(), &assignment.spec.limits());
+            self.writer.sink.set_lineage(assignment.lineage);
+        }
     }
 
     /// Commits the open transaction if that is due, and returns what to wait for next.
     pub(super) fn commit_if_due(&mut self) -> Result<ProduceWait, Fault> {
+        self.follow_updates();
         loop {
             if let Some(pause) = self.pause_for_rate_limit()? {
                 return Ok(pause);
@@ -424,6 +437,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
         if self.writer.is_committed() {
             return Ok(());
         }
+        self.follow_updates();
         let at = self.writer.commit(&mut self.route_writer)?;
         fault_point::reach("before_source_reply");
         self.route_writer.committed(at, &self.writer)

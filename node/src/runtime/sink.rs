@@ -14,6 +14,7 @@ pub(crate) use leased::LeasedSink;
 use tidewire_delivery::shard_record::WrittenTopic;
 use tidewire_delivery::startup::PositionEntry;
 use tidewire_kafka::{ProducerRecord, QueueStatus, SendOutcome, WholeBatch};
+use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 
@@ -55,6 +56,13 @@ impl Sink {
         if let Self::Fenced(sink) = self {
             sink.positions.changed_pins.insert(topic.to_owned());
             sink.positions.provenance.topics.extend(adopted.map(|ends| (topic.to_owned(), ends)));
+        }
+    }
+
+    /// Sets the cluster state that the next positions record.
+    pub(super) fn set_lineage(&mut self, lineage: Option<Lineage>) {
+        if let Self::Fenced(sink) = self {
+            sink.positions.lineage = lineage;
         }
     }
 

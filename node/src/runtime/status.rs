@@ -172,6 +172,11 @@ impl StatusRecorder {
         state.report.snapshot_request = last_request;
     }
 
+    /// Records that this revision of the document is in force.
+    pub(crate) fn set_revision(&self, revision: u64) {
+        self.state().report.revision = revision;
+    }
+
     /// Returns the epoch under which the shard runs.
     pub(crate) fn epoch(&self) -> Epoch {
         self.state().report.epoch

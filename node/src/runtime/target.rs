@@ -24,7 +24,7 @@ use tidewire_shared::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::assignment::ShardAssignment;
+use super::assignment::{AssignmentUpdates, ShardAssignment};
 use super::blocking::blocking;
 use super::data_path::PathChoice;
 use super::delivery::SharedSizeLimit;
@@ -70,6 +70,7 @@ pub(crate) struct TargetSide {
     pub(crate) is_confirmed: bool,
     pub(crate) spare: SpareProducer,
     pub(crate) size_limit: SharedSizeLimit,
+    pub(crate) updates: AssignmentUpdates,
     /// Off for brokers before 0.11, which support neither idempotent producers nor headers.
     pub(crate) idempotence: Idempotence,
     pub(crate) positions: Option<PositionsTopic>,
@@ -112,6 +113,7 @@ impl TargetSide {
             is_confirmed: false,
             spare: SpareProducer::default(),
             size_limit: SharedSizeLimit::default(),
+            updates: AssignmentUpdates::default(),
             idempotence: Idempotence::On,
             positions: None,
             read: None,

@@ -18,6 +18,7 @@ pub(crate) fn stopped_assignment(
         shard: ShardId { index: shard.shard, ..first.clone() },
         epoch: Epoch(shard.epoch),
         spec: spec.clone(),
+        revision: 0,
         rank: ShardRank::ONLY,
         predecessors: Vec::new(),
         acknowledged: Vec::new(),

@@ -2,10 +2,11 @@
 //! shard.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{Epoch, ShardId, ShardReport};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::ShardCommand;
@@ -36,9 +37,19 @@ struct RunningShard {
     ended: CancellationToken,
     revoked: bool,
     telemetry: ShardTelemetry,
+    /// The supervisor's newest assignment.
+    assignment: watch::Sender<Arc<ShardAssignment>>,
 }
 
 impl RunningShard {
+    /// Passes on an assignment of the same epoch, if it has a new revision or request.
+    fn update(&self, update: ShardAssignment) {
+        let Some(updated) = self.assignment.borrow().updated(update) else { return };
+        let version = updated.version();
+        self.assignment.send_replace(Arc::new(updated));
+        self.telemetry.status.update(|report| report.received = Some(version));
+    }
+
     fn stop(&self) -> CancellationToken {
         self.stop.cancel();
         self.ended.clone()
@@ -115,13 +126,15 @@ impl ShardManager {
         (stopped.epoch.next() == epoch).then_some(stopped.target_logs)
     }
 
-    /// Starts the shard once its previous supervisor on this node has exited. Ignores stale and
-    /// repeated epochs.
+    /// Starts the shard once its previous supervisor on this node has exited. Updates a shard that
+    /// already has this epoch, and ignores a stale epoch.
     fn assign(&mut self, assignment: ShardAssignment) {
         let shard = assignment.shard.clone();
         let epoch = assignment.epoch;
-        if self.running.get(&shard).is_some_and(|running| running.epoch >= epoch) {
-            return;
+        match self.running.get(&shard) {
+            Some(running) if running.epoch == epoch => return running.update(assignment),
+            Some(running) if running.epoch > epoch => return,
+            _ => {}
         }
         let previous = self.running.remove(&shard);
         if let Some(previous) = &previous {
@@ -135,6 +148,7 @@ impl ShardManager {
         let supervisor =
             ShardSupervisor::new(assignment, self.context.clone(), stop.clone(), target_logs);
         let telemetry = supervisor.telemetry().clone();
+        let assignment = supervisor.updates();
         let outbox = self.outbox.clone();
         let id = shard.clone();
         let done = ended.clone().drop_guard();
@@ -148,7 +162,8 @@ impl ShardManager {
             supervisor.run().await;
             drop(done);
         });
-        self.running.insert(shard, RunningShard { epoch, stop, ended, revoked: false, telemetry });
+        let running = RunningShard { epoch, stop, ended, revoked: false, telemetry, assignment };
+        self.running.insert(shard, running);
     }
 
     /// Stops the shard and sends `Released` once it has no writes in flight.

@@ -4,6 +4,7 @@
 //! `tidewire_delivery::startup` defines the sequence and explains why it is safe.
 //! Each route implements the steps through [`RouteStartup`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::ArbiterHandle;
@@ -15,6 +16,7 @@ use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Epoch, Fault, FaultKind, TaskSpec};
 use tidewire_supervisor::fault_point;
+use tokio::sync::watch;
 
 use super::supervisor::{NodeContext, no_cluster};
 use crate::cdc::pipeline::{PostgresParts, build_postgres};
@@ -25,7 +27,7 @@ use crate::copy::pipeline::CopyShard;
 use crate::copy::startup::KafkaStartup;
 use crate::copy::state::CopyState;
 use crate::lease::Lease;
-use crate::runtime::assignment::ShardAssignment;
+use crate::runtime::assignment::{AssignmentUpdates, ShardAssignment};
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::monitor::SharedLogEnds;
@@ -87,9 +89,10 @@ impl From<Fault> for StartError {
 }
 
 /// Runs the startup sequence until the stream is open. `is_retry` is set after an earlier attempt
-/// under the same epoch.
+/// under the same epoch. `assignment` is the last value that `updates` has marked as seen.
 pub(super) async fn start(
     assignment: &ShardAssignment,
+    updates: watch::Receiver<Arc<ShardAssignment>>,
     context: &NodeContext,
     telemetry: &ShardTelemetry,
     state: &ShardState,
@@ -111,8 +114,9 @@ pub(super) async fn start(
                 node,
                 cdc.clone(),
                 other_tasks.clone(),
+                updates.clone(),
             )?;
-            let driver = StartupDriver { assignment, context, lease, route };
+            let driver = StartupDriver { assignment, updates, context, lease, route };
             Box::pin(driver.run(telemetry, path, state, is_retry))
                 .await
                 .map(PipelineParts::Postgres)
@@ -122,7 +126,7 @@ pub(super) async fn start(
                 .in_rack(context.rack.as_deref())
                 .reporting_quota_to(telemetry)
                 .sharing(listing.clone());
-            let driver = StartupDriver { assignment, context, lease, route };
+            let driver = StartupDriver { assignment, updates, context, lease, route };
             Box::pin(driver.run(telemetry, path, state, is_retry)).await.map(PipelineParts::Kafka)
         }
     }
@@ -166,6 +170,7 @@ impl<P: StoredPosition> StartupSequence<P> {
 
 struct StartupDriver<'a, E> {
     assignment: &'a ShardAssignment,
+    updates: watch::Receiver<Arc<ShardAssignment>>,
     context: &'a NodeContext,
     /// The lease handle taken before the last ownership check.
     lease: Lease,
@@ -183,6 +188,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         self.route.target().path = path.clone();
         self.route.target().spare = state.spare.clone();
         self.route.target().size_limit = state.size_limit.clone();
+        self.route.target().updates = AssignmentUpdates::new(self.updates.clone());
         self.route.target().settings.throttling = telemetry.timer.target_quota.clone();
         let (progress, _guard) = StartupProgress::begin(&telemetry.status);
         self.route.target().progress = progress.clone();
@@ -196,6 +202,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
                 StartupStep::Stream(start) => {
                     let parts = self.route.into_parts(start, telemetry, self.lease).await?;
                     telemetry.status.update(|report| report.data_path = path.kind());
+                    telemetry.status.set_revision(self.assignment.revision);
                     telemetry.status.set_synchronizing();
                     return Ok(parts);
                 }

@@ -1,6 +1,7 @@
 //! Supervises one shard under one epoch: starts it, runs its pipeline, and restarts it with backoff
 //! after errors.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_shared::status::report::ShardReport;
@@ -53,7 +54,10 @@ impl NodeContext {
 
 /// Runs one shard until it is stopped, is superseded or fails permanently.
 pub(crate) struct ShardSupervisor {
-    assignment: ShardAssignment,
+    /// The first assignment of the epoch, for the keys that no update changes.
+    assignment: Arc<ShardAssignment>,
+    /// The newest assignment. Each attempt starts from it, and its pipeline follows later ones.
+    updates: watch::Sender<Arc<ShardAssignment>>,
     context: NodeContext,
     stop: CancellationToken,
     telemetry: ShardTelemetry,
@@ -66,6 +70,8 @@ enum AttemptOutcome {
     Stopped,
     /// The pipeline needs a new startup.
     Restart(RestartReason),
+    /// The assignment has changed in a way that the pipeline cannot follow.
+    Outdated,
     /// Another owner has a higher epoch.
     Superseded,
     /// The attempt failed. `made_progress` resets the backoff.
@@ -83,13 +89,23 @@ impl ShardSupervisor {
         target_logs: TargetLogs,
     ) -> Self {
         let log = context.log.for_shard(&assignment.shard, assignment.epoch);
-        let report = ShardReport::initial(assignment.shard.clone(), assignment.epoch);
+        let report = ShardReport {
+            received: Some(assignment.version()),
+            ..ShardReport::initial(assignment.shard.clone(), assignment.epoch)
+        };
         let state = ShardState::new(&assignment, &context, target_logs.ends.clone());
         let telemetry = ShardTelemetry {
             target_logs,
             ..ShardTelemetry::new(assignment.spec.name().clone(), report, log)
         };
-        Self { assignment, context, stop, telemetry, state }
+        let assignment = Arc::new(assignment);
+        let updates = watch::Sender::new(Arc::clone(&assignment));
+        Self { assignment, updates, context, stop, telemetry, state }
+    }
+
+    /// Returns the sender of the later assignments of this epoch.
+    pub(crate) fn updates(&self) -> watch::Sender<Arc<ShardAssignment>> {
+        self.updates.clone()
     }
 
     pub(crate) fn telemetry(&self) -> &ShardTelemetry {
@@ -99,7 +115,7 @@ impl ShardSupervisor {
     /// Runs the shard in a span that gives each of its log lines the task, shard and epoch. The
     /// span has the highest level, so that no filter hides it.
     pub(crate) async fn run(self) {
-        let ShardAssignment { spec, shard, epoch, .. } = &self.assignment;
+        let ShardAssignment { spec, shard, epoch, .. } = &*self.assignment;
         let span = tracing::error_span!("shard", task = %spec.name(), %shard, %epoch);
         let run = async {
             tokio::select! {
@@ -135,6 +151,11 @@ impl ShardSupervisor {
                 AttemptOutcome::Restart(reason) => {
                     tracing::info!("restarting the pipeline, because {reason}");
                     self.telemetry.log.info(format!("restarting, because {reason}"));
+                    backoff.reset();
+                }
+                AttemptOutcome::Outdated => {
+                    tracing::info!("restarting the pipeline, because its assignment has changed");
+                    self.telemetry.log.info("restarting, because its assignment has changed");
                     backoff.reset();
                 }
                 AttemptOutcome::Superseded => {
@@ -201,16 +222,21 @@ impl ShardSupervisor {
             report.restarts += 1;
         });
 
+        let mut updates = self.updates.subscribe();
         tokio::select! {
             () = tokio::time::sleep(wait) => true,
+            Ok(()) = updates.changed() => true,
             () = self.stop.cancelled() => false,
         }
     }
 
     /// Runs the startup sequence and then the pipeline, once.
     async fn attempt(&self, path: &PathChoice, is_retry: bool) -> AttemptOutcome {
+        let mut updates = self.updates.subscribe();
+        let assignment = Arc::clone(&updates.borrow_and_update());
         let start = start::start(
-            &self.assignment,
+            &assignment,
+            updates,
             &self.context,
             &self.telemetry,
             &self.state,
@@ -235,7 +261,7 @@ impl ShardSupervisor {
         let source = self.context.arbiters.next();
         let codec = self.context.arbiters.next();
         let started_at = tokio::time::Instant::now();
-        let exit = self.run_pipeline(start::build(parts, &source, &codec)).await;
+        let exit = self.run_pipeline(start::build(parts, &source, &codec), &assignment).await;
         let made_progress = self.telemetry.status.report().counters.records > before
             || started_at.elapsed() > STABLE_THRESHOLD;
 
@@ -243,6 +269,9 @@ impl ShardSupervisor {
             // Ignore an error during a requested stop, because the shard's next owner can fence a
             // pipeline that is finishing.
             _ if self.stop.is_cancelled() => AttemptOutcome::Stopped,
+            PipelineExit::Stopped if needs_startup(&assignment, &self.updates.borrow()) => {
+                AttemptOutcome::Outdated
+            }
             PipelineExit::Stopped => AttemptOutcome::Stopped,
             PipelineExit::Restart(reason) => match self.state.cdc.prepare_restart(&reason) {
                 Ok(()) => AttemptOutcome::Restart(reason),
@@ -253,10 +282,19 @@ impl ShardSupervisor {
         }
     }
 
-    /// Runs the pipeline until it ends or a stop is requested, then waits for it to shut down.
-    async fn run_pipeline(&self, mut pipeline: Pipeline) -> PipelineExit {
+    /// Runs the pipeline until it ends, a stop is requested or an update needs a new startup. Then
+    /// waits for it to shut down.
+    async fn run_pipeline(
+        &self,
+        mut pipeline: Pipeline,
+        started: &ShardAssignment,
+    ) -> PipelineExit {
+        let mut updates = self.updates.subscribe();
         let finish = async {
-            self.stop.cancelled().await;
+            tokio::select! {
+                () = self.stop.cancelled() => {}
+                Ok(_) = updates.wait_for(|newest| needs_startup(started, newest)) => {}
+            }
             pipeline.finish.as_mut().await;
         };
         tokio::select! {
@@ -302,6 +340,12 @@ impl Drop for ShardSupervisor {
             );
         }
     }
+}
+
+/// Whether a pipeline that has `started` with one assignment cannot follow the `newest`. An edit
+/// can come with an override of `topic_collision`, which only a startup reads.
+fn needs_startup(started: &ShardAssignment, newest: &ShardAssignment) -> bool {
+    newest.needs_own_topics != started.needs_own_topics
 }
 
 /// Returns the error for a node that has not registered with a cluster yet.

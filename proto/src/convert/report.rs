@@ -1,5 +1,6 @@
 //! Protobuf conversions for shard status reports and snapshot requests.
 
+use tidewire_shared::status::report::AssignmentVersion;
 use tidewire_shared::{
     Bottleneck, ComparisonStatus, Counters, DelayCause, Epoch, Lsn, PartitionProgress,
     PositionHint, Problem, ProblemKind, RetryWindow, ShardId, ShardPhase, ShardReport,
@@ -28,6 +29,7 @@ map_message!(TableReport => pb::TableReport {
     repair_activity, topic, activity, has_broken_changelog, will_be_repaired, comparison,
     verdict,
 });
+map_message!(AssignmentVersion => pb::AssignmentVersion { revision, last_request });
 map_message!(ComparisonStatus => pb::ComparisonStatus { matched_at_ms, obstacle, is_running });
 map_message!(DelayCause => pb::DelayCause { bottleneck, percent, is_growing, remaining_ms });
 map_message!(Problem => pb::Problem {
@@ -54,6 +56,8 @@ impl From<ShardReport> for pb::ShardReport {
             task_id: report.shard.task.to_string(),
             shard: report.shard.index,
             epoch: report.epoch.0,
+            received: report.received.map(Into::into),
+            revision: report.revision,
             phase: pb::ShardPhase::from(report.phase).into(),
             fault: report.fault.map(Into::into),
             retrying_since_ms: retry.since_ms,
@@ -101,6 +105,8 @@ impl TryFrom<pb::ShardReport> for ShardReport {
         Ok(Self {
             shard: ShardId { task: parsed("task_id", &report.task_id)?, index: report.shard },
             epoch: decode_epoch(report.epoch)?,
+            received: optional("received", report.received)?,
+            revision: report.revision,
             phase: decode_strictly(report.phase).map_err(|error| error.within("phase"))?,
             fault: optional("fault", report.fault)?,
             retry,

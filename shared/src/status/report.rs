@@ -21,6 +21,11 @@ pub struct ShardReport {
     pub shard: ShardId,
     /// The owner's epoch.
     pub epoch: Epoch,
+    /// The newest assignment that the owner has received under this epoch. `None` for a node of
+    /// release 0.7.0, which ignores all but the first.
+    pub received: Option<AssignmentVersion>,
+    /// The revision of the document that is in force, or 0 before the shard first streams.
+    pub revision: u64,
     /// Pipeline phase.
     pub phase: ShardPhase,
     /// What a starting shard is doing. Empty while it streams.
@@ -90,6 +95,8 @@ impl ShardReport {
         Self {
             shard,
             epoch,
+            received: None,
+            revision: 0,
             phase: ShardPhase::Initializing,
             startup_step: String::new(),
             fault: None,
@@ -119,6 +126,23 @@ impl ShardReport {
             problems: Vec::new(),
             suspected_topics: BTreeMap::new(),
         }
+    }
+}
+
+/// Tells the assignments of one epoch apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AssignmentVersion {
+    /// The revision of the document.
+    pub revision: u64,
+    /// ID of the last snapshot or repair request, or 0.
+    pub last_request: u64,
+}
+
+impl AssignmentVersion {
+    /// Whether an assignment of this version has everything that one of `other` has.
+    #[must_use]
+    pub fn includes(self, other: Self) -> bool {
+        self.revision >= other.revision && self.last_request >= other.last_request
     }
 }
 

@@ -1,6 +1,7 @@
 //! Applies commands that set the cluster ID and version.
 
 use tidewire_shared::ClusterId;
+use tidewire_shared::version::Feature;
 
 use crate::state::cluster::ClusterState;
 use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
@@ -28,6 +29,15 @@ pub(super) fn raise_version(state: &mut ClusterState, version: u32) -> ApplyResu
     if version <= state.cluster_version {
         return Ok(CommandOutcome::Unchanged);
     }
+    let had_live_updates = state.allows(Feature::LIVE_UPDATES);
     state.cluster_version = version;
+    // A revision that is still on its way was not checked for whether it needs a restart.
+    if !had_live_updates && state.allows(Feature::LIVE_UPDATES) {
+        for id in state.tasks.keys().cloned().collect::<Vec<_>>() {
+            if let Some(task) = state.tasks.get_mut(&id) {
+                task.restart_outdated_owners();
+            }
+        }
+    }
     Ok(CommandOutcome::Done)
 }

@@ -48,6 +48,10 @@ impl LeaderAction {
     pub(crate) fn key(&self) -> (Option<NodeName>, String) {
         match self {
             Self::Propose(_) | Self::Probe { .. } => (None, self.to_string()),
+            // A live update is no repetition of the assignment before it.
+            Self::Send(node, Directive::Assign { revision, last_request, .. }) => {
+                (Some(node.clone()), format!("{self} at {revision}/{last_request}"))
+            }
             Self::Send(node, _) | Self::Order { node, .. } => {
                 (Some(node.clone()), self.to_string())
             }
@@ -59,6 +63,7 @@ impl LeaderAction {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Directive {
     /// Run this shard under this epoch, replacing any lower epoch that still runs on the node.
+    /// If the shard already runs under this epoch, it takes the new revision and requests.
     Assign {
         /// The shard.
         shard: ShardId,
@@ -68,6 +73,8 @@ pub enum Directive {
         spec: Arc<TaskSpec>,
         /// The revision of the spec.
         revision: u64,
+        /// ID of the task's last snapshot or repair request, or 0.
+        last_request: u64,
         /// The shard's ordinal in the positions topic.
         ordinal: u64,
         /// The number of the first shard in this generation.

@@ -19,10 +19,12 @@ pub fn phase_of(task: &Task, observed: &ObservedCluster) -> Phase {
     // phases of a running task apart.
     match settled {
         Phase::Initializing if observed.files().holds(task) => Phase::Modifying,
-        Phase::Initializing if is_rolling_out(task) => match running_phase(task, observed) {
-            Phase::Initializing | Phase::Synchronizing => Phase::Modifying,
-            unhealthy => unhealthy,
-        },
+        Phase::Initializing if is_rolling_out(task, observed) => {
+            match running_phase(task, observed) {
+                Phase::Initializing | Phase::Synchronizing => Phase::Modifying,
+                unhealthy => unhealthy,
+            }
+        }
         Phase::Initializing => running_phase(task, observed),
         Phase::Paused | Phase::Terminated if assigned => running_phase(task, observed),
         Phase::NotStarted
@@ -38,13 +40,16 @@ pub fn phase_of(task: &Task, observed: &ObservedCluster) -> Phase {
     }
 }
 
-/// Returns whether an owner still has an earlier revision or resharding is pending.
-fn is_rolling_out(task: &Task) -> bool {
+/// Returns whether an owner has to restart or still runs an earlier revision, or resharding is
+/// pending.
+fn is_rolling_out(task: &Task, observed: &ObservedCluster) -> bool {
     task.needs_reshard()
-        || task
-            .shards()
-            .filter_map(|(_, shard)| shard.assignment())
-            .any(|owner| owner.given.task != task.revision())
+        || task.shards().any(|(id, shard)| {
+            let Some(owner) = shard.assignment() else { return false };
+            let report = observed.owner_report(&id, shard);
+            let is_updated = report.is_some_and(|report| report.revision == task.revision());
+            owner.awaits_restart() || (owner.given.task != task.revision() && !is_updated)
+        })
 }
 
 /// Returns the worst phase among the task's shards.

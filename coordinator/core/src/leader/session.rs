@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidewire_shared::status::report::AssignmentVersion;
 use tidewire_shared::{
     DelayCause, Epoch, Fault, Lsn, MonotonicTime, Problem, ShardId, SourceFailover, TableReport,
     TopicProblem,
@@ -61,6 +62,13 @@ pub enum CloseCause {
 pub struct ShardObservation {
     /// The epoch under which the shard runs.
     pub epoch: Epoch,
+    /// The newest assignment that the owner has received under this epoch. `None` if the owner
+    /// takes no live updates.
+    pub received: Option<AssignmentVersion>,
+    /// The revision that is in force, or 0 if the owner has reported none.
+    pub revision: u64,
+    /// ID of the last snapshot or repair request that `tables` reflects, or 0.
+    pub snapshot_request: u64,
     /// The shard's phase.
     pub phase: ObservedShardPhase,
     /// Why the shard is retrying or has failed.

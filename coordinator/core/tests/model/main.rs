@@ -14,6 +14,7 @@ mod files;
 mod isolation;
 mod leases;
 mod lifecycle;
+mod live_updates;
 mod missing_secret;
 mod reshard;
 mod restore;

@@ -16,6 +16,7 @@ use tidewire_coordinator_core::{
 };
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::precheck::PrecheckReport;
+use tidewire_shared::status::report::AssignmentVersion;
 use tidewire_shared::{
     Epoch, Fault, FaultKind, Lsn, MonotonicTime, NodeName, ShardId, TableReport, TaskId, TaskSpec,
     WallTime, version, whole_millis,
@@ -40,6 +41,8 @@ pub(crate) struct Process {
     pub(crate) missing_secret: bool,
     /// The running shards, each with its epoch and injected error.
     pub(crate) shards: BTreeMap<ShardId, (Epoch, Option<FaultKind>)>,
+    /// The newest assignment that each shard has taken.
+    pub(crate) versions: BTreeMap<ShardId, AssignmentVersion>,
     /// Directives not yet processed.
     pub(crate) inbox: Vec<Directive>,
     pub(crate) work: Vec<(TaskId, WorkKind)>,
@@ -52,6 +55,10 @@ pub(crate) struct Process {
 }
 
 impl Process {
+    fn takes_updates(&self) -> bool {
+        self.supported_version >= version::Feature::LIVE_UPDATES.version
+    }
+
     fn is_cut_off(&self) -> bool {
         !self.route.as_ref().is_ok_and(BTreeSet::is_empty)
     }
@@ -209,6 +216,7 @@ impl Cluster {
             last_heartbeat_at: MonotonicTime::default(),
             missing_secret: false,
             shards: BTreeMap::new(),
+            versions: BTreeMap::new(),
             inbox: Vec::new(),
             work: Vec::new(),
             work_error: None,
@@ -383,8 +391,16 @@ impl Cluster {
                     };
                     let fault = report.fault.map(|it| self.failure.clone().unwrap_or(it));
                     let fault = fault.or_else(|| self.obstacles.get(&id.task).cloned());
-                    let mut report =
-                        ShardObservation { tables: self.tables.clone(), fault, ..report };
+                    let version = process.versions[id];
+                    let received = process.takes_updates().then_some(version);
+                    let mut report = ShardObservation {
+                        received,
+                        revision: received.map_or(0, |version| version.revision),
+                        snapshot_request: version.last_request,
+                        tables: self.tables.clone(),
+                        fault,
+                        ..report
+                    };
                     (self.amend_report)(name, id, &mut report);
                     (id.clone(), report)
                 })
@@ -438,11 +454,14 @@ impl Cluster {
         let fault = missing.or_else(|| self.crashing.then_some(FaultKind::Internal));
         for directive in std::mem::take(&mut process.inbox) {
             match directive {
-                Directive::Assign { shard, epoch, .. } => {
-                    let running = process.shards.entry(shard).or_insert((epoch, fault));
-                    if running.0 < epoch {
-                        *running = (epoch, fault);
+                Directive::Assign { shard, epoch, revision, last_request, .. } => {
+                    let running = process.shards.get(&shard).map(|(running, _)| *running);
+                    if running < Some(epoch) {
+                        process.shards.insert(shard.clone(), (epoch, fault));
+                    } else if running > Some(epoch) || !process.takes_updates() {
+                        continue;
                     }
+                    process.versions.insert(shard, AssignmentVersion { revision, last_request });
                 }
                 // The commit of a transaction cannot be interrupted.
                 Directive::Revoke { shard, .. }
@@ -512,6 +531,9 @@ fn report(
     };
     ShardObservation {
         epoch,
+        received: None,
+        revision: 0,
+        snapshot_request: 0,
         phase,
         fault: fault.map(|kind| Fault::new(kind, "shard", "was told to fail")),
         has_progressed: true,

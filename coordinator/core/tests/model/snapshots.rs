@@ -55,7 +55,7 @@ fn health(cluster: &Cluster) -> Health {
 }
 
 #[test]
-fn request_restarts_the_shard_on_its_owner_also_after_a_leader_change() {
+fn request_restarts_the_shard_until_the_upgrade_is_finalized() {
     let mut cluster = running(sample::spec("task-0"));
     cluster.join(sample::node(1));
     request(&mut cluster, &[7], false).expect("accepted");

@@ -74,7 +74,7 @@ async fn record(
         return Ok((view_task(leader, task.id(), &object)?, Vec::new()));
     }
 
-    // A retry must not look the tables up again: the first attempt has restarted the shard.
+    // A retry must not look the tables up again: the first attempt may have changed them.
     // It returns the tables of the latest repair request, because only a repair reports tables.
     let tables = match state.outcome_of(&request_id) {
         Some(Ok(_)) => state
@@ -149,13 +149,15 @@ pub(super) fn reported_tables(
 ) -> Result<Vec<TableReport>, Status> {
     let now = clock::monotonic_now();
     let tables = observed.tables(task, now);
-    if !tables.is_empty() || observed.is_streaming(task, now) {
+    let phase = phase_of(task, observed);
+    // Until an accepted revision is in force, the report has the tables of the previous one.
+    let is_outdated = phase == Phase::Modifying && task.unchecked_draft().is_none();
+    if !is_outdated && (!tables.is_empty() || observed.is_streaming(task, now)) {
         return Ok(tables.to_vec());
     }
     let name = task.name();
-    let phase = phase_of(task, observed);
-    // The task may only be restarting because of a previous snapshot request. Clients retry
-    // `unavailable` for longer than such a restart takes.
+    // The task may only be starting or taking a revision. Clients retry `unavailable` for longer
+    // than that takes.
     let status = if phase == Phase::Retrying { error::refused } else { error::unavailable };
     Err(status(
         &format!("task {name}"),

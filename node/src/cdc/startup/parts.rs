@@ -158,6 +158,7 @@ impl CdcPipelineBuilder<'_> {
                 route_writer,
                 sink,
                 throttle,
+                updates: target.updates.clone(),
                 size_limit: context.size_limit.clone(),
             },
             source: stream.source,

@@ -135,6 +135,7 @@ impl CopyPipelineBuilder<'_> {
                 sink,
                 size_limit: target.size_limit.clone(),
                 throttle: ShardThrottle::new(&self.task.limits, self.layout.active_shards()),
+                updates: target.updates.clone(),
             },
             target_monitor: target.monitor(
                 TopicIdentityChecker::with(Arc::clone(&self.clients.target)),

@@ -247,7 +247,13 @@ impl Shard {
         let throttle = ShardThrottle::new(&Limits::default(), 1);
         let (batches, input) = mpsc::channel(1);
         pipeline.spawn_produce(
-            DeliveryParts { route_writer, sink, throttle, size_limit: Default::default() },
+            DeliveryParts {
+                route_writer,
+                sink,
+                throttle,
+                updates: Default::default(),
+                size_limit: Default::default(),
+            },
             input,
         );
         Self { pipeline, batches, topic, spare }

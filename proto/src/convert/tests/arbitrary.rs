@@ -307,6 +307,11 @@ prop_compose! {
             wal_retained_bytes, predicted_failover_ms, restarts, partitions, tables,
             snapshot_request, topic_problems, data_path: tidewire_shared::documents::spec::DataPath::Batch,
             reads_by_sql: true,
+            received: Some(tidewire_shared::status::report::AssignmentVersion {
+                revision: source,
+                last_request: durable,
+            }),
+            revision: confirmed,
             startup_step: "creating topics: 100 of 200".to_owned(),
         }
     }

@@ -78,7 +78,7 @@ fn new_child_in_another_schema_is_a_problem_until_it_is_excluded() {
     task.wait_for(|status| status["problems"][0]["cause"] == "child_tables");
 
     task.update("objects.0.exclude: [archive.old]");
-    task.wait_for_log(&["e2  streaming from"]);
+    task.wait("Synchronizing");
     // Only a poll notices this table, and that poll has looked for children too.
     task.sql("CREATE TABLE polled (id int PRIMARY KEY)");
     task.wait_for_log(&["table public.polled is published"]);

@@ -30,7 +30,9 @@ fn table_list_update_survives_owner_kill_under_load() {
     insert_into_both(&mut task, 1);
     task.catch_up();
 
-    // Kill the owner just after it claims the shard with the new revision.
+    // Kill the owner just after it claims the shard with the new revision. The new record limit
+    // makes the shard restart.
+    task.set("limits: {recordBytes: 512KiB}");
     task.prove_under_load(|task| {
         let owner = task.settled_owner()?;
         task.cluster.points.arm("after_claim")?;
@@ -66,4 +68,31 @@ fn table_list_update_survives_owner_kill_under_load() {
         &["public.came", "public.gone", "@", r#""action":"start""#, "tables_exist"],
     );
     assert!(!text.contains(&task.address.password), "a secret is shown");
+}
+
+#[test]
+fn requests_and_edits_of_tables_and_rates_keep_the_assignment() {
+    let mut task = CdcTask::named("live-update").with(crate::cdc::support::DEBEZIUM).start();
+    let epoch = |task: &CdcTask| task.status()["shards"][0]["epoch"].as_u64().unwrap();
+    let first = epoch(&task);
+    task.insert(1..=1);
+    task.catch_up();
+
+    task.run("snapshot --wait");
+    assert_eq!(task.ids(), [1, 1], "the streamed row, and the snapshot's");
+
+    task.set("objects.0.where: id > 10\nlimits: {rowsPerSecond: 1000}");
+    task.cluster.apply(&task.document, "--wait");
+    task.insert(10..=11);
+    task.catch_up();
+    let ids = task.ids();
+    assert!(
+        ids.contains(&11) && !ids.contains(&10),
+        "the wait ends once the filter holds: {ids:?}"
+    );
+    assert_eq!(epoch(&task), first);
+
+    task.set("limits.recordBytes: 512KiB");
+    task.cluster.apply(&task.document, "--wait");
+    assert_eq!(epoch(&task), first + 1);
 }

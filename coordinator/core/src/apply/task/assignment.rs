@@ -27,6 +27,15 @@ impl Task {
         }
         self.updated_at_ms = at_ms;
     }
+
+    /// Requests a restart of each owner that was given an earlier revision. Once the cluster allows
+    /// live updates, the leader would otherwise send it the new revision under the same epoch.
+    pub(crate) fn restart_outdated_owners(&mut self) {
+        let owners = self.shards.values_mut().filter_map(|shard| shard.assignment.as_mut());
+        for owner in owners.filter(|owner| owner.given.task != self.revision) {
+            owner.request_restart();
+        }
+    }
 }
 
 pub(crate) fn assign(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tidewire_shared::status::precheck::{CheckResult, PrecheckReport};
+use tidewire_shared::version::Feature;
 use tidewire_shared::{Desired, Phase, Remedy, TaskId, TaskSpec};
 
 use super::refused;
@@ -165,6 +166,18 @@ fn without_alerts(spec: &TaskSpec) -> TaskSpec {
     spec
 }
 
+/// Returns whether a running shard can follow the change from `old` to `new`. A copy cannot follow
+/// its rate limits, because they also size the fetches of its consumer.
+fn is_live_update(old: &TaskSpec, new: &TaskSpec) -> bool {
+    let Some((before, after)) = old.as_postgres().zip(new.as_postgres()) else { return false };
+    let mut updated = before.clone();
+    updated.objects.clone_from(&after.objects);
+    updated.limits.rows_per_second = after.limits.rows_per_second;
+    updated.limits.bytes_per_second = after.limits.bytes_per_second;
+    updated.snapshot.rows_per_second = after.snapshot.rows_per_second;
+    differs_only_in_alerts(&updated.into(), new)
+}
+
 /// Promotes a draft to the task's spec without restarting its shards.
 fn promote_without_restart(task: &mut Task, draft: SpecDraft) {
     let old = task.revision;
@@ -176,7 +189,7 @@ fn promote_without_restart(task: &mut Task, draft: SpecDraft) {
     }
 }
 
-/// Promotes a draft to the task's spec. Reconciliation then reassigns each shard to its owner.
+/// Promotes a draft to the task's spec. Reconciliation then brings it to each shard's owner.
 fn promote(task: &mut Task, draft: SpecDraft) {
     task.spec = draft.document.spec;
     task.revision = draft.revision;
@@ -190,6 +203,7 @@ pub(crate) fn record_revision(
     report: &PrecheckReport,
     at_ms: i64,
 ) -> ApplyResult {
+    let has_live_updates = state.allows(Feature::LIVE_UPDATES);
     let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     let Some(draft) = task.unchecked_draft().filter(|draft| draft.revision == number).cloned()
     else {
@@ -204,7 +218,11 @@ pub(crate) fn record_revision(
     if report.passed() {
         set_verdict(task, number, RevisionVerdict::Taken);
         task.precheck = Some(Arc::new(report));
+        let needs_restart = !is_live_update(&task.spec, &draft.document.spec);
         promote(task, draft);
+        if has_live_updates && needs_restart {
+            task.restart_outdated_owners();
+        }
     } else {
         let failed = report.items.iter().filter(|item| item.result == CheckResult::Fail);
         let items = failed.map(|item| item.name.clone()).collect();

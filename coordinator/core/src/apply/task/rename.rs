@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_shared::documents::spec::Encoding;
+use tidewire_shared::version::Feature;
 use tidewire_shared::{Desired, Phase, TaskId, TaskName};
 
 use super::modify::RequestOrigin;
@@ -34,6 +35,7 @@ pub(crate) fn apply(
     move_entry(&mut state.repair_requests, &old, name);
     move_entry(&mut state.topic_holds, &old, name);
 
+    let has_live_updates = state.allows(Feature::LIVE_UPDATES);
     let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     let spec = Arc::new(task.spec.as_ref().clone().renamed(name.clone()));
     task.newest_revision = task.newest_revision.saturating_add(1);
@@ -48,6 +50,9 @@ pub(crate) fn apply(
     push_revision(&mut task.revisions, revision);
     task.spec = spec;
     task.draft = None;
+    if has_live_updates {
+        task.restart_outdated_owners();
+    }
     task.updated_at_ms = origin.at_ms;
     Ok(CommandOutcome::Modified { task: id.clone(), revision: task.revision })
 }

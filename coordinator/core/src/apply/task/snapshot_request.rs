@@ -1,11 +1,11 @@
 //! Stores the snapshot and repair requests of tasks, which every assignment carries to the owner.
 //!
-//! A node reads the requests only when a shard starts, and skips those that its position record has
-//! already seen. The coordinators do not track which ones those are. They keep each request until
-//! later ones supersede it.
+//! A node skips the requests that its position record has already seen. The coordinators do not
+//! store which ones those are. They keep each request until later ones supersede it.
 
 use std::collections::BTreeMap;
 
+use tidewire_shared::version::Feature;
 use tidewire_shared::{SnapshotRequest, TaskId};
 
 use crate::state::cluster::ClusterState;
@@ -17,7 +17,7 @@ use crate::state::query::snapshot_request::TableWork;
 /// no later request names them.
 const MAX_SUPERSEDABLE_TABLES: usize = 10_000;
 
-/// Stores a request, and has the shard reassigned to its owner so that the owner reads it.
+/// Stores a request. Reconciliation then sends it to the shard's owner.
 pub(crate) fn apply(
     state: &mut ClusterState,
     work: TableWork,
@@ -26,9 +26,14 @@ pub(crate) fn apply(
     cancel: bool,
     at_ms: i64,
 ) -> ApplyResult {
+    let has_live_updates = state.allows(Feature::LIVE_UPDATES);
     let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     task.check_table_request(work, cancel)?;
-    task.restart_shards(at_ms);
+    if has_live_updates {
+        task.updated_at_ms = at_ms;
+    } else {
+        task.restart_shards(at_ms);
+    }
     let name = task.name().clone();
     // The ID is at least the current time, so that IDs keep rising after a restore, when position
     // records may have later IDs than the state.

@@ -9,7 +9,8 @@
 //! | node is missing a secret, or its clock is wrong | move the shard |
 //! | owner is draining | prepare the next owner, then revoke |
 //! | moving off an isolated owner | the same, but assign at once if Kafka fences the owner |
-//! | spec or held topics changed, or snapshot requested | reassign to the same owner under the next epoch |
+//! | streams, and lacks a request or an edit of `objects` or a rate limit | send the assignment again |
+//! | lacks those but does not stream; other keys or held topics changed | reassign to the same owner under the next epoch |
 //! | task must not run, is held by its file, or uses a feature that the owner does not support | revoke |
 //! | shard count changed | revoke; reshard once all shards are released |
 //! | revoked and stopped | assign or release |
@@ -17,6 +18,8 @@
 use std::sync::Arc;
 
 use tidewire_shared::documents::spec::Delivery;
+use tidewire_shared::status::report::AssignmentVersion;
+use tidewire_shared::version::Feature;
 use tidewire_shared::{Fault, FaultKind, ShardId, TaskSpec};
 
 use super::plan::ReconcilePlan;
@@ -26,7 +29,7 @@ use crate::state::command::CommandKind;
 use crate::state::node::DrainCause;
 use crate::state::task::Task;
 use crate::state::task::lifecycle::{is_crash, is_missing_resource};
-use crate::state::task::shard::{Shard, ShardOwner};
+use crate::state::task::shard::{Shard, ShardOwner, SpecRevisions};
 
 pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     for task in plan.tasks() {
@@ -81,18 +84,57 @@ impl OwnedShard<'_> {
         match report {
             _ if !wanted || !plan.supports(&self.owner.node, self.task.spec()) => self.revoke(plan),
             _ if self.owner.awaits_restart() => self.reassign_to_owner(plan),
+            // The update may be the fix for what the shard is waiting for or has failed on, and a
+            // restart interrupts no delivery here.
+            Some(report)
+                if report.phase != ObservedShardPhase::Synchronizing
+                    && self.lacks_update(plan, report) =>
+            {
+                self.reassign_to_owner(plan)
+            }
             Some(report) if report.phase == ObservedShardPhase::Failed => {
                 self.handle_failure(plan, report)
             }
             // If the shard has to move, `hand_over` plans the next step of the move.
             _ if self.hand_over(plan) => {}
-            _ if self.owner.given != plan.state.revisions_of(self.task) => {
-                self.reassign_to_owner(plan)
-            }
+            _ if self.needs_restart(plan, report) => self.reassign_to_owner(plan),
+            Some(report) if self.lacks_update(plan, report) => self.assign(plan),
             Some(report) if report.has_wrong_clock() => self.leave_wrong_clock(plan),
             Some(_) => {}
             None => self.assign(plan),
         }
+    }
+
+    /// Whether the owner has missed a change that cannot reach it under its current epoch.
+    fn needs_restart(&self, plan: &ReconcilePlan<'_>, report: Option<&ShardObservation>) -> bool {
+        let current = plan.state.revisions_of(self.task);
+        if !plan.state.allows(Feature::LIVE_UPDATES) {
+            return self.owner.given != current;
+        }
+
+        match report {
+            // A node of release 0.7.0 has applied all its requests by the time that it streams.
+            Some(report) if report.received.is_none() => {
+                let lacks_request = report.phase == ObservedShardPhase::Synchronizing
+                    && report.snapshot_request < plan.state.last_snapshot_request(self.task.name());
+                lacks_request || self.owner.given != current
+            }
+            // The state machine has requested a restart for each revision that needs one.
+            _ => SpecRevisions { task: current.task, ..self.owner.given } != current,
+        }
+    }
+
+    /// Whether an owner that takes live updates has not received the latest one.
+    fn lacks_update(&self, plan: &ReconcilePlan<'_>, report: &ShardObservation) -> bool {
+        let Some(received) = report.received else { return false };
+        // A revision that changes only alerts counts as given, and is not sent.
+        let revision = received.revision.max(self.owner.given.task);
+        let latest = AssignmentVersion {
+            revision: self.task.revision(),
+            last_request: plan.state.last_snapshot_request(self.task.name()),
+        };
+        plan.state.allows(Feature::LIVE_UPDATES)
+            && !AssignmentVersion { revision, ..received }.includes(latest)
     }
 
     /// Assigns the shard of a lost owner to another node, or fails the task if the shard makes its
@@ -163,6 +205,7 @@ impl OwnedShard<'_> {
             epoch: self.shard.epoch(),
             spec,
             revision: self.task.revision(),
+            last_request: plan.state.last_snapshot_request(self.task.name()),
             ordinal: self.shard.ordinal(),
             first: self.task.first_shard(),
             count: self.task.shard_count(),

@@ -1,7 +1,7 @@
 //! Task revisions: spec diffs, the rules for which keys may change, and the revision history.
 //!
 //! ```text
-//!  apply -f ─► diff ─► rules ─► draft ─► precheck ─► passed: shards restart with the new spec
+//!  apply -f ─► diff ─► rules ─► draft ─► precheck ─► passed: shards are updated or restart
 //!                        │                  └──────► failed: the old revision keeps running
 //!                        └─► immutable key changed: rejected immediately
 //! ```

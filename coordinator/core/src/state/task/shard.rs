@@ -69,7 +69,8 @@ pub struct ShardOwner {
     pub instance: u64,
     /// Time of the assignment, in Unix milliseconds.
     pub since_ms: i64,
-    /// The revisions of the spec sent to the owner.
+    /// The revisions of the spec with which the epoch began. Only the owner's report tells whether
+    /// a live update has brought it a later revision of the task.
     pub given: SpecRevisions,
 }
 
