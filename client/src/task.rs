@@ -100,6 +100,18 @@ pub fn tables(task: &pb::Task) -> Result<Vec<TableReport>, ConvertError> {
     Ok(tables)
 }
 
+/// Returns the tables that a stopped task had when it stopped, sorted by name. They are only for
+/// display.
+///
+/// # Errors
+/// If a report is invalid.
+pub fn last_known_tables(task: &pb::Task) -> Result<Vec<TableReport>, ConvertError> {
+    let wire = task.last_known_tables.iter().flat_map(|known| &known.tables).cloned().collect();
+    let mut tables: Vec<TableReport> = each("task.last_known_tables", wire)?;
+    tables.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(tables)
+}
+
 /// Returns the topic problems in a task's shard reports: blocked topics first, then by name. A
 /// problem that several shards report appears once.
 ///

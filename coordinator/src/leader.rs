@@ -23,6 +23,7 @@ mod failback;
 mod files;
 mod idle_wal;
 mod indicators;
+mod last_tables;
 mod limits;
 mod neighbours;
 mod node_contact;

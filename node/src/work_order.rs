@@ -6,6 +6,7 @@ pub(crate) mod connection;
 mod probe;
 mod readers;
 mod source_end;
+mod stored_tables;
 mod tail;
 
 use std::time::Duration;
@@ -83,6 +84,9 @@ pub(crate) async fn run(
         Some(Work::ReadSourceEnd(order)) => {
             source_end::read(cluster, order).await.map(Outcome::SourceEnd)
         }
+        Some(Work::ReadStoredTables(order)) => {
+            Box::pin(stored_tables::read(node, cluster, order)).await.map(Outcome::StoredTables)
+        }
         Some(Work::ProbeRoute(order)) => probe::run(order).await.map(Outcome::RouteProbed),
         Some(Work::Tail(order)) => tail::read(order).await.map(Outcome::Tail),
         Some(Work::Compare(order)) => compare::run(order).await.map(Outcome::Compare),
@@ -127,6 +131,7 @@ fn task_of(work: &Work) -> Option<TaskName> {
         Work::DefineConsumer(order) => &order.spec,
         Work::RewindCopy(order) => &order.spec,
         Work::ReadSourceEnd(order) => &order.spec,
+        Work::ReadStoredTables(order) => &order.spec,
         Work::ProbeRoute(order) => &order.spec,
         Work::Tail(order) => &order.spec,
         Work::Compare(order) => &order.spec,

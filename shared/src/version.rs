@@ -58,6 +58,8 @@ impl Feature {
     pub const REOPENED_VERDICTS: Self = Self::new(8, "ending the verdict on a resumed topic");
     /// Sending requests and some edits to a shard's owner under its current epoch.
     pub const LIVE_UPDATES: Self = Self::new(8, "updating a task without a restart");
+    /// The work order that reads a stopped task's tables from its position.
+    pub const STORED_TABLES: Self = Self::new(8, "reading the tables of a stopped task");
 
     /// Declares a feature. It stops compiling once every supported member has it.
     const fn new(version: u32, name: &'static str) -> Self {

@@ -85,6 +85,12 @@ pub(crate) struct TaskView {
     /// Absent in a list of tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     tables: Option<Vec<TableStatusView>>,
+    /// The tables of a stopped task, whose `tables` are empty. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    last_known_tables: Vec<TableStatusView>,
+    /// Why the last known tables could not be read. Otherwise absent.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    last_known_tables_error: String,
     /// Absent in a list of tasks, and for a PostgreSQL source.
     #[serde(skip_serializing_if = "Option::is_none")]
     topic_problems: Option<Vec<TopicProblem>>,
@@ -224,9 +230,10 @@ impl TryFrom<pb::Task> for TaskView {
         let modification = modification.transpose()?;
 
         let delivery = spec.as_ref().map(TaskSpec::delivery).unwrap_or_default();
-        let tables = tidewire_client::task::tables(&task)?.into_iter();
-        let tables =
-            tables.map(|table| TableStatusView::new(table, &task.name, delivery)).collect();
+        let view = |table| TableStatusView::new(table, &task.name, delivery);
+        let tables = tidewire_client::task::tables(&task)?.into_iter().map(view).collect();
+        let last_known = tidewire_client::task::last_known_tables(&task)?;
+        let last_known_tables = last_known.into_iter().map(view).collect();
         let is_copy = matches!(spec, Some(TaskSpec::KafkaToKafka(_)));
         let verdicts = tidewire_client::task::topic_verdicts(&task)?.into_iter();
         let verdicts =
@@ -281,6 +288,8 @@ impl TryFrom<pb::Task> for TaskView {
             }),
             alerts: alerts.collect::<Result<_, _>>()?,
             tables: Some(tables),
+            last_known_tables,
+            last_known_tables_error: task.last_known_tables.unwrap_or_default().error,
             topic_problems,
             verdicts,
             held_topics: is_copy.then(|| task.held_topics.into_iter().collect()),
@@ -454,6 +463,7 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     paragraphs.extend(problems::paragraphs(&task.problems.entries, &task.name, wide));
 
     paragraphs.extend(task.tables.iter().flat_map(|views| tables::paragraphs(views, &task.name)));
+    paragraphs.extend(tables::last_known_lines(task));
     paragraphs
         .extend(task.held_topics.iter().flat_map(|held| topics::render_held(held, &task.name)));
 

@@ -5,6 +5,7 @@ mod copy_views;
 mod cutover;
 mod forms;
 mod import;
+mod last_known;
 mod operations;
 mod pages;
 mod pictures;

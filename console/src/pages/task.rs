@@ -23,8 +23,8 @@ use tidewire_client::{Admin, CommandError};
 use tidewire_import::REHEARSAL_SUFFIX;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
-use tidewire_proto::convert::optional;
-use tidewire_shared::{Remedy, TaskOperation};
+use tidewire_proto::convert::{ConvertError, optional};
+use tidewire_shared::{Remedy, TableReport, TaskOperation};
 
 pub(crate) use self::activity::{history, logs, shards};
 pub(crate) use self::compare::compare;
@@ -165,6 +165,20 @@ impl<'a> TaskHeader<'a> {
 
     fn is_at(&self, suffix: &str) -> bool {
         self.cx.uri.path().strip_prefix(&self.url) == Some(suffix)
+    }
+
+    /// Returns the reported tables or, if the task is stopped, the last known ones.
+    fn shown_tables(&self) -> Result<Vec<TableReport>, ConvertError> {
+        if self.is_last_known() {
+            tidewire_client::task::last_known_tables(&self.task)
+        } else {
+            tidewire_client::task::tables(&self.task)
+        }
+    }
+
+    /// Whether [`Self::shown_tables`] are those of a stopped task.
+    fn is_last_known(&self) -> bool {
+        self.task.last_known_tables.is_some()
     }
 
     fn request(&self) -> pb::GetTaskRequest {

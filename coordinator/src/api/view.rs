@@ -77,13 +77,14 @@ fn shard(
     }
 }
 
-/// Like [`task()`], but includes all problems, the immutable keys, held topics and verdicts, and
-/// the tables and topic problems in the shard reports.
+/// Like [`task()`], but includes all problems, the immutable keys, held topics and verdicts, the
+/// last known tables, and the tables and topic problems in the shard reports.
 pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &LeaderTerm) -> pb::Task {
     let mut view = task_with_problems(state, stored, term);
     if stored.has_run() {
         view.immutable_keys = immutable_keys().map(str::to_owned).collect();
     }
+    view.last_known_tables = term.last_known_tables(stored);
     let holds = state.topic_holds(stored.name()).iter();
     view.held_topics =
         holds.map(|(topic, hold)| (topic.clone(), hold.as_str().to_owned())).collect();
@@ -184,6 +185,7 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
         is_cut_over: state.is_cut_over(task),
         topic_verdicts: HashMap::new(),
         immutable_keys: Vec::new(),
+        last_known_tables: None,
         shards,
         alerts: task_alerts(state, task, term),
     }

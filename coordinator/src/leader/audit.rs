@@ -80,6 +80,7 @@ impl DocumentAccess {
             Work::CleanUp(order) => ("clean up", &order.spec),
             Work::WeighWal(order) => ("measure WAL", &order.spec),
             Work::RewindLog(order) => ("access positions", &order.spec),
+            Work::ReadStoredTables(order) => ("access positions", &order.spec),
             Work::Recover(order) => ("access positions", &order.spec),
             Work::CountBacklog(order) => ("count backlog", &order.spec),
             Work::ReleaseSlot(order) => ("release slot", &order.spec),

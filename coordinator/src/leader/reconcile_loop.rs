@@ -90,6 +90,7 @@ impl LeaderHandle {
         term.observed.tick(&state, now.monotonic);
         term.reports.retain(|node, _| state.node(node).is_some());
         term.copy_views.forget_removed(&state);
+        term.forget_outdated_tables(&state, now.monotonic);
         term.withheld.retain(|shard, _| state.shard(shard).is_some());
 
         // Without a quorum, another leader may be active and this state may be stale.

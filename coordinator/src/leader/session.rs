@@ -255,6 +255,9 @@ impl LeaderHandle {
             };
             term.activity.record_reading(&state, &shard, reading);
             if state.owns(&key.node, key.instance, &shard, epoch) {
+                if let Some(report) = &report {
+                    term.keep_final_tables(report);
+                }
                 term.observed.shard_released(shard, epoch, report.map(observation));
             }
         }

@@ -15,6 +15,7 @@ use tidewire_shared::{Fault, MonotonicTime, NodeName, ShardId, SourceFailover, S
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::copy_views::CopyViewMemory;
+use super::last_tables::LastTables;
 use super::observation::lag;
 
 /// Sessions, reports and pending work orders. Except for `activity`, it starts empty in each term
@@ -35,6 +36,8 @@ pub(crate) struct LeaderTerm {
     pub(super) reports: BTreeMap<NodeName, BTreeMap<ShardId, ShardReport>>,
     /// The rates of copied topics, and the last readings of consumer groups.
     pub(super) copy_views: CopyViewMemory,
+    /// The tables of the tasks that no owner reports on.
+    pub(super) last_tables: BTreeMap<TaskId, LastTables>,
     /// Shards that cannot be assigned because this coordinator cannot decrypt one of their secrets.
     pub(crate) withheld: BTreeMap<ShardId, Fault>,
     /// Last measured WAL retention, in bytes, of each task that is not streaming.
@@ -103,6 +106,7 @@ impl LeaderTerm {
             orders: BTreeMap::new(),
             reports: BTreeMap::new(),
             copy_views: CopyViewMemory::default(),
+            last_tables: BTreeMap::new(),
             withheld: BTreeMap::new(),
             idle_wal: BTreeMap::new(),
             idle_wal_measured_at: BTreeMap::new(),

@@ -13,5 +13,5 @@ mod step;
 mod stream;
 
 pub(crate) use call::WorkError;
-pub(super) use input::copy_shards;
+pub(super) use input::{copy_shards, shard_at_rest};
 pub(super) use step::step_order;

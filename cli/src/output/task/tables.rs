@@ -155,9 +155,40 @@ fn time_left(ms: u64) -> String {
     duration(ms.div_ceil(1_000).saturating_mul(1_000))
 }
 
-/// Renders every table with its topic and counts. Returns `None` if the task reports no tables.
+impl TaskView {
+    /// Returns the reported tables, or else the last known ones.
+    pub(super) fn shown_tables(&self) -> &[TableStatusView] {
+        match &self.tables {
+            Some(tables) if !tables.is_empty() => tables,
+            _ => &self.last_known_tables,
+        }
+    }
+
+    /// Returns what to append to a label of [`Self::shown_tables`].
+    pub(super) fn last_known_mark(&self) -> &'static str {
+        if self.last_known_tables.is_empty() { "" } else { " (last known)" }
+    }
+}
+
+/// Counts the last known tables of a stopped task, and says why they could not be read.
+pub(super) fn last_known_lines(task: &TaskView) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !task.last_known_tables.is_empty() {
+        lines.push(format!("last known {}", count_states(&task.last_known_tables)));
+    }
+    if !task.last_known_tables_error.is_empty() {
+        let error = escape_line(&task.last_known_tables_error);
+        lines.push(format!("cannot read the last known tables: {error}"));
+    }
+    lines
+}
+
+/// Renders every table with its topic and counts. Returns `None` if no tables are known.
 pub(crate) fn activity_table(task: &TaskView) -> Option<String> {
-    let tables = task.tables.as_ref().filter(|tables| !tables.is_empty())?;
+    let tables = task.shown_tables();
+    if tables.is_empty() {
+        return None;
+    }
     let table = TextTable::of(tables)
         .column("TABLE", |table| &table.name)
         .column("TOPIC", |table| or_dash(table.topic.as_ref()))
@@ -165,7 +196,8 @@ pub(crate) fn activity_table(task: &TaskView) -> Option<String> {
         .column("UPDATES", |table| or_dash(table.updates))
         .column("DELETES", |table| or_dash(table.deletes))
         .column("LAST-CHANGE", |table| or_dash(table.last_change_at.as_ref()));
-    Some(table.render())
+    let caption = if task.last_known_tables.is_empty() { "" } else { "as last known:\n" };
+    Some(format!("{caption}{}", table.render()))
 }
 
 /// Renders the snapshots and repairs of the tables. What is wrong with them is in the

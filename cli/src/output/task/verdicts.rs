@@ -47,7 +47,7 @@ impl VerdictView {
 impl TaskView {
     /// Returns the name and the verdict of each table or copied topic.
     fn all_verdicts(&self) -> Vec<(&String, &VerdictView)> {
-        let tables = self.tables.iter().flatten();
+        let tables = self.shown_tables().iter();
         let of_tables = tables.filter_map(|table| Some((&table.name, table.verdict.as_ref()?)));
         of_tables.chain(self.verdicts.iter().flatten()).collect()
     }
@@ -56,12 +56,11 @@ impl TaskView {
 /// Counts the verdicts, such as `matched 7, differs 1`, and gives the time of the last comparison.
 pub(super) fn summary(task: &TaskView) -> String {
     let verdicts = task.all_verdicts();
-    // The verdicts on tables are known only while a node runs the task.
     if verdicts.is_empty() && !task.is_copy() {
         return "not reported".to_owned();
     }
     let Some(last) = verdicts.iter().filter_map(|(_, verdict)| verdict.at.clone()).max() else {
-        return "not compared".to_owned();
+        return format!("not compared{}", task.last_known_mark());
     };
 
     let mut counts = BTreeMap::<_, usize>::new();
@@ -70,7 +69,7 @@ pub(super) fn summary(task: &TaskView) -> String {
     }
     let counts: Vec<_> =
         counts.iter().map(|((_, label), count)| format!("{label} {count}")).collect();
-    format!("{}; last compared at {last}", counts.join(", "))
+    format!("{}{}; last compared at {last}", counts.join(", "), task.last_known_mark())
 }
 
 /// Renders every verdict. Returns `None` if the task has none.
@@ -81,5 +80,6 @@ pub(crate) fn verdict_table(task: &TaskView) -> Option<String> {
         .column("VERDICT", |(_, verdict)| verdict.label())
         .column("AT", |(_, verdict)| or_dash(verdict.at.as_ref()))
         .column("REASON", |(_, verdict)| &verdict.reason);
-    (!verdicts.is_empty()).then(|| table.render())
+    let caption = if task.last_known_tables.is_empty() { "" } else { "as last known:\n" };
+    (!verdicts.is_empty()).then(|| format!("{caption}{}", table.render()))
 }

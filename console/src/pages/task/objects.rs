@@ -66,7 +66,7 @@ fn rank_or_last(table: &TableReport) -> u8 {
 pub(crate) async fn tables(cx: Arc<RequestContext>) -> PageResult {
     let page = &TaskHeader::fetch(&cx).await?;
     let search = SearchWords::new(cx.params.get("search"));
-    let mut tables = tidewire_client::task::tables(&page.task)?;
+    let mut tables = page.shown_tables()?;
     tables.retain(|table| search.matches(&[&table.name, &table.topic, table.state.as_str()]));
 
     let headings = sort_tables(&cx, &mut tables);

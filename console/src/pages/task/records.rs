@@ -156,14 +156,14 @@ fn topic_pattern(table: &TableReport) -> String {
 pub(crate) async fn records(cx: Arc<RequestContext>) -> PageResult {
     cx.require("TailTask")?;
     let page = &TaskHeader::fetch(&cx).await?;
-    let tables = &tidewire_client::task::tables(&page.task)?;
+    let tables = &page.shown_tables()?;
 
     let table = cx.params.get("table");
     let topic = cx.params.get("topic");
     let requested_table = tables
         .iter()
         .find(|report| is_named(report, table))
-        .filter(|report| topic.is_empty() && report.published);
+        .filter(|report| topic.is_empty() && report.published && !report.topic.is_empty());
     let has_own_topic = requested_table.is_some_and(|requested| {
         tables.iter().filter(|report| report.topic == requested.topic).count() == 1
     });

@@ -156,6 +156,7 @@ pub(crate) async fn get(
     request: pb::GetTaskRequest,
 ) -> Result<pb::TaskResponse, Status> {
     let (id, object) = resolve(&leader, &request.name)?;
+    leader.load_last_tables(&id).await;
     Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
 }
 

@@ -51,7 +51,11 @@ pub(crate) fn copy_shards(task: &Task) -> Vec<ShardAtRest> {
 
 /// Describes a shard for an order that only reads its position. Such an order claims no shard, so
 /// the epoch is left at 0.
-fn shard_at_rest(number: u32, ordinal: u64, checkpoint: Option<&Checkpoint>) -> ShardAtRest {
+pub(crate) fn shard_at_rest(
+    number: u32,
+    ordinal: u64,
+    checkpoint: Option<&Checkpoint>,
+) -> ShardAtRest {
     ShardAtRest {
         shard: number,
         ordinal,

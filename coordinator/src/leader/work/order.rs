@@ -88,6 +88,8 @@ orders! {
         needs |order| of_spec(&order.task.as_ref()?.spec);
     pb::Translate: Work::Translate => Translate(TranslateOffsetsResponse),
         needs |order| of_spec(&order.task.as_ref()?.spec);
+    pb::ReadStoredTables: Work::ReadStoredTables => StoredTables(pb::StoredTables),
+        needs |order| of_spec(&order.spec).max(Some(Feature::STORED_TABLES));
     pb::Failback: Work::Failback => Failback(pb::FailbackDone), needs |_| None;
     pb::DrillOrder: Work::Drill => Drill(pb::DrillStepDone), needs |_| None;
     TestConnection: |order| Work::Test(order.0) => Tested(ConnectionTest), needs |_| None;
