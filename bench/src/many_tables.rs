@@ -11,6 +11,7 @@ use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::document::Document;
 use tidewire_testbed::process::{Signal, signal};
 use tidewire_testbed::reader::Reader;
+use tidewire_testbed::wait;
 
 use crate::interruption::longest_gap;
 use crate::latency::{MEASURED, debezium_delays, read_for, under_load, warm_up};
@@ -204,13 +205,18 @@ impl LargeTask<'_> {
             self.note_median(figure, &values, 0);
         }
 
+        let usual = (0..self.rounds).map(|_| longest_gap(&mut reader, OBSERVATION_INTERVAL));
+        self.note_median("usual longest pause, s", &usual.collect::<Result<Vec<_>>>()?, 2);
+
         let mut pauses = Vec::new();
+        let mut first_rows = Vec::new();
         for table in self.tables - self.rounds..self.tables {
-            create_table(sql, table)?;
-            pauses.push(longest_gap(&mut reader, self.observation_interval())?);
-            self.ensure_joined(table)?;
+            let (pause, first_row) = self.measure_new_table(sql, &mut reader, table)?;
+            pauses.push(pause);
+            first_rows.push(first_row);
         }
         self.note_median("pause for a new table, s", &pauses, 2);
+        self.note_median("first row of a new table, s", &first_rows, 2);
         self.note("node's peak RSS, MiB", usage::peak_mib(self.owner()?)?, 0);
 
         pauses.clear();
@@ -224,18 +230,29 @@ impl LargeTask<'_> {
         Ok(())
     }
 
-    /// Covers the polls that find a new table, which take longer with more tables, and the pause.
-    fn observation_interval(&self) -> Duration {
-        OBSERVATION_INTERVAL + Duration::from_millis(self.tables.into())
-    }
+    /// Creates a table. Returns the longest pause of the other tables, and the time until the
+    /// table's first row is committed, in seconds.
+    fn measure_new_table(
+        &self,
+        sql: &mut Client,
+        reader: &mut Reader,
+        table: u32,
+    ) -> Result<(f64, f64)> {
+        let topic = if self.has_own_topics() { table_name(table) } else { schema_name(table) };
+        let kafka = &self.servers.kafka;
+        let last_stable = || kafka.end_offsets(&topic).map(|ends| ends.STABLE);
+        let before = if kafka.topics()?.contains(&topic) { last_stable()? } else { 0 };
 
-    /// Fails if the measured interval did not include the restart for a new table.
-    fn ensure_joined(&self, table: u32) -> Result<()> {
-        let name = table_name(table);
-        let status = self.cluster.task(TASK)?;
-        let tables = status["tables"].as_array().context("the task has no tables")?;
-        ensure!(tables.iter().any(|table| table["name"] == name), "{name} has not joined yet");
-        Ok(())
+        std::thread::scope(|scope| {
+            let pause = scope.spawn(|| longest_gap(reader, OBSERVATION_INTERVAL));
+            create_table(sql, table)?;
+            let created = Instant::now();
+            wait::within(OBSERVATION_INTERVAL, "the new table's rows arrive", || {
+                last_stable().map(|offset| offset > before)
+            })?;
+            let first_row = created.elapsed().as_secs_f64();
+            Ok((pause.join().expect("the reader has panicked")?, first_row))
+        })
     }
 
     /// Returns the [`LOAD_FIGURES`] of one interval.

@@ -11,6 +11,7 @@ pub(crate) mod selection;
 pub(crate) mod startup;
 pub(crate) mod state;
 pub(crate) mod succession;
+mod tables;
 pub(crate) mod verify;
 mod wal;
 pub(crate) mod work_order;

@@ -75,7 +75,7 @@ impl Timing {
         let polling =
             |seconds| if is_short { SHORT_INTERVAL } else { Duration::from_secs(seconds) };
         Self {
-            objects_poll: polling(10),
+            objects_poll: fault_point::timer("objects_poll").unwrap_or_else(|| polling(10)),
             single_host_inspection: polling(60),
             automatic_repair: polling(60),
             cutover_watch: polling(6),

@@ -5,6 +5,7 @@
 //! * [`batch`]: the arena that holds row changes.
 //! * [`transform`]: masks and outbox routing.
 //! * [`snapshot`]: delivery of existing rows within the stream.
+//! * [`table_set`]: the tables and topics that a stream delivers, and how they change.
 //! * [`tracker`]: the owner of the tables' states while the stream runs.
 //! * [`decode`]: conversion of the stream to relations and changes.
 //! * [`encode`]: record formats with their readers, keys and partitioning.
@@ -17,5 +18,6 @@ pub mod decode;
 pub mod encode;
 pub mod recovery;
 pub mod snapshot;
+pub mod table_set;
 pub mod tracker;
 pub mod transform;

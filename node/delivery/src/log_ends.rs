@@ -95,11 +95,15 @@ impl LogEnds {
 
     /// Watches these topics from now on. A recreated topic starts without known ends.
     pub fn watch(&mut self, pins: &[TopicPin]) {
-        let mut before = std::mem::take(&mut self.topics);
-        for pin in pins {
-            let known = before.remove(&pin.name).filter(|topic| topic.id == pin.id);
-            self.topics.insert(pin.name.clone(), Topic { id: pin.id, ..known.unwrap_or_default() });
-        }
+        let names: BTreeSet<_> = pins.iter().map(|pin| &pin.name).collect();
+        self.topics.retain(|name, _| names.contains(name));
+        pins.iter().for_each(|pin| self.add(pin));
+    }
+
+    /// Watches another topic too. If it has been recreated, it starts without known ends.
+    pub fn add(&mut self, pin: &TopicPin) {
+        let known = self.topics.remove(&pin.name).filter(|topic| topic.id == pin.id);
+        self.topics.insert(pin.name.clone(), Topic { id: pin.id, ..known.unwrap_or_default() });
     }
 
     /// Notes the offsets of written records. They are negative if the broker did not report them.

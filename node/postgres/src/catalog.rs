@@ -27,7 +27,7 @@ pub use toast::measure_toast;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::{Row, Transaction};
 pub use types::column_types;
-pub use version::{CatalogVersion, catalog_version};
+pub use version::{CatalogVersion, catalog_version, newest_relation};
 
 use crate::Sql;
 use crate::fault::query_error;

@@ -23,11 +23,11 @@ pub async fn fetch(
 ) -> Result<Option<PublicationSnapshot>, Fault> {
     let planned = plan.by_name();
     let mut tables = Vec::new();
-    let mut named = Vec::new();
+    let mut essential = Vec::new();
     for table in &facts.tables {
         if let Some(planned) = planned.get(&table.name) {
             tables.push(table.oid.0);
-            named.push(planned.named);
+            essential.push(planned.is_essential);
         }
     }
 
@@ -35,7 +35,8 @@ pub async fn fetch(
     let statement = statement(sql.version_num());
     let note = async { if managed { publication::note(sql, &facts.name).await } else { Ok(None) } };
     let (rows, note) =
-        try_join(sql.query_for(&object, &statement, &[&facts.name, &tables, &named]), note).await?;
+        try_join(sql.query_for(&object, &statement, &[&facts.name, &tables, &essential]), note)
+            .await?;
     let Some(first) = rows.first() else { return Ok(None) };
 
     let mut state = PublicationSnapshot::default();
@@ -99,7 +100,7 @@ fn add_table(object: &str, row: &Row, state: &mut PublicationSnapshot) -> Result
     state.mark.tables.extend(table_entry.map(|row| (table, row)));
     state.mark.schemas.extend(schema_entry.map(|row| (namespace, row)));
     state.mark.places.extend(dependency.map(|row| (table, row)));
-    state.tables.insert(table, RelevantTable { name: text, named: row.value(5)? });
+    state.tables.insert(table, RelevantTable { name: text, is_essential: row.value(5)? });
     state.schemas.insert(namespace, schema);
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::values::facts::ServerFacts;
 use tidewire_cdc::values::flavor::{DetectedFlavor, FlavorFacts, detect_flavor};
 use tidewire_shared::{Fault, FaultKind, Lsn};
@@ -137,4 +138,20 @@ async fn insert_position(sql: &Sql) -> Result<(Lsn, Duration), Fault> {
                  WHERE name = 'wal_writer_delay'";
     let row = sql.one(query, &[]).await?;
     Ok((row.lsn(0)?, Duration::from_millis(row.value::<i64>(1)?.unsigned_abs()) * 3))
+}
+
+/// Fails if a later owner of the shard has a session on this server.
+///
+/// # Errors
+/// `Fenced` if it has, or `SourceUnreachable` if the connection fails.
+pub async fn check_no_successor(sql: &Sql, owner: &SessionOwner) -> Result<(), Fault> {
+    let statement =
+        "SELECT DISTINCT application_name FROM pg_stat_activity WHERE application_name <> ''";
+    for row in sql.all(statement, &[]).await? {
+        if owner.precedes(&row.text(0)?) {
+            let message = "has a session of a later owner of the shard";
+            return Err(Fault::new(FaultKind::Fenced, sql.host(), message));
+        }
+    }
+    Ok(())
 }

@@ -22,8 +22,6 @@ use tidewire_cdc::stream::decode::{Charset, encoding_state};
 use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::changelog::repairs_truncates;
-use tidewire_cdc::tables::table_rules::TableRule;
-use tidewire_delivery::startup::TopicPin;
 use tidewire_kafka::KafkaSettings;
 use tidewire_postgres::{Feedback, SourceConnector};
 use tidewire_shared::documents::spec::{Limits, PostgresTask};
@@ -35,7 +33,6 @@ use tokio_util::task::AbortOnDropHandle;
 use self::executor::BackfillExecutor;
 use self::periodic::ScheduledComparisons;
 use super::pipeline::DecodeInput;
-use super::publication::SourceObjects;
 use super::state::{OtherTasks, ShardContext};
 use super::verify::{RepairInput, RequestedDifferences};
 use crate::clock::wall_now;
@@ -48,16 +45,12 @@ use crate::timing::TIMING;
 /// What the snapshots and repairs of one pipeline need.
 pub(crate) struct Backfills {
     pub(crate) source: SourceConnector,
-    pub(crate) objects: Arc<SourceObjects>,
-    pub(crate) task_tables: Arc<[TaskTable]>,
-    pub(crate) task: PostgresTask,
     pub(crate) target: KafkaSettings,
     pub(crate) context: ShardContext,
     pub(crate) other_tasks: OtherTasks,
-    pub(crate) topics: Vec<TopicPin>,
     pub(crate) owner: SessionOwner,
-    /// The rates at which rows are read.
-    pub(crate) limits: Limits,
+    /// `snapshot.verifyInterval`.
+    pub(crate) verify_interval: Option<Duration>,
     /// The encoding of the stream's text; `None` for UTF-8.
     pub(crate) charset: Option<Charset>,
     /// Whether the stream must reconnect after a table has joined the publication, which depends on
@@ -91,6 +84,23 @@ impl TrackerLink {
         }))
     }
 
+    /// Makes the decode stage run, without waiting for it.
+    pub(super) fn wake_in_background(&self) -> AbortOnDropHandle<()> {
+        let events = self.events.clone();
+        AbortOnDropHandle::new(actix_rt::spawn(async move {
+            forward(&events, DecodeInput::Tick).await;
+        }))
+    }
+
+    /// Waits until the tracker's view meets `condition`.
+    pub(super) async fn wait_until(&self, condition: impl FnMut(&TrackerView) -> bool) {
+        let mut view = self.view.clone();
+        let is_stopping = view.wait_for(condition).await.is_err();
+        if is_stopping {
+            std::future::pending().await
+        }
+    }
+
     pub(super) fn view(&self) -> TrackerView {
         self.view.borrow().clone()
     }
@@ -114,7 +124,6 @@ impl TrackerLink {
 impl Backfills {
     /// Starts the actors for the task's snapshots and repairs, and for the results of comparisons.
     pub(super) fn spawn(self, pipeline: &Pipeline, arbiter: &ArbiterHandle, link: &TrackerLink) {
-        self.status.set_automation(&self.task);
         let backfills = Arc::new(self);
         if let Some(comparisons) = ScheduledComparisons::new(&backfills, link) {
             pipeline.spawn_repeating("comparisons", arbiter, comparisons);
@@ -131,8 +140,8 @@ impl Backfills {
 
     /// Fetches the topics of other tasks from the leader in advance, if the task repairs truncates.
     /// A truncate may need those topics at a time when the cluster has no leader.
-    async fn prefetch_other_topics(&self) {
-        if !repairs_truncates(&self.task) {
+    async fn prefetch_other_topics(&self, task: &PostgresTask) {
+        if !repairs_truncates(task) {
             return;
         }
         // `other_tasks` keeps the first successful response.
@@ -148,11 +157,11 @@ impl Backfills {
     ) -> Result<RepairInput, Fault> {
         let other_topics = self.other_tasks.topics().await?;
         Ok(RepairInput {
-            task: self.task.clone(),
+            task: self.context.task()?,
             owner: self.owner.clone(),
             source: self.source.clone(),
             target: self.target.clone(),
-            objects: Arc::clone(&self.objects),
+            set: link.view().in_force.set,
             other_topics,
             encoding: encoding_state(&link.view().tables),
             request,
@@ -163,9 +172,10 @@ impl Backfills {
         flush_wal(&self.feedback, self.heartbeat_request.as_deref(), fence);
     }
 
-    /// Returns the rule of a published table.
-    fn rule(&self, table: TableOid) -> Option<&TableRule> {
-        self.objects.tables().rule(&self.status.table(table)?.name)
+    /// Returns a table that the stream delivers, unless a reader has found that it was dropped.
+    fn table(&self, link: &TrackerLink, oid: TableOid) -> Option<TaskTable> {
+        let table = link.view.borrow().in_force.set.table(oid).cloned();
+        table.filter(|table| !self.status.is_dropped(table.oid))
     }
 }
 
@@ -181,21 +191,44 @@ struct TableReads {
 }
 
 impl RepeatingPart for TableReads {
-    /// Lasts as long as the pipeline, because [`backfill::run`] chooses each next read itself.
+    /// Lasts until a table set interrupts the backfill, because [`backfill::run`] chooses each next
+    /// read itself.
     async fn step(&mut self) -> PartResult {
         let Self { backfills, link } = &*self;
+        let begun = link.view().in_force;
+        let task = &backfills.context.task()?;
+        // The lower of the two rates applies. A rate of 0 means no limit.
+        let rates = [task.snapshot.rows_per_second, Some(task.limits.rows_per_second)];
+        let rows_per_second = rates.into_iter().flatten().filter(|rate| *rate > 0).min();
         let settings = backfill::BackfillSettings {
-            task: &backfills.task,
-            rules: backfills.objects.tables(),
-            tables: &backfills.task_tables,
-            limits: backfills.limits,
+            task,
+            limits: Limits { rows_per_second: rows_per_second.unwrap_or(0), ..task.limits },
             charset: backfills.charset.as_ref(),
             repair_pause: TIMING.automatic_repair,
             has_small_inputs: fault_point::is_enabled(SMALL_INPUTS),
         };
-        let reads =
-            Box::pin(backfill::run(settings, BackfillExecutor::new(backfills, link.clone())));
-        tokio::join!(join::run(backfills, link), reads, backfills.prefetch_other_topics());
+
+        let interruptions = begun.interruptions;
+        let version = begun.set.version;
+        drop(begun);
+        let executor = BackfillExecutor::new(backfills, task, link.clone(), interruptions);
+        let work = async {
+            let reads = Box::pin(backfill::run(settings, executor));
+            let joins = join::run(backfills, link, interruptions);
+            tokio::join!(joins, reads, backfills.prefetch_other_topics(task));
+        };
+        tokio::select! {
+            biased;
+            () = link.wait_until(|view| view.in_force.interruptions != interruptions) => {}
+            () = work => {}
+        }
+
+        // A comparison that began before a table was altered is outdated.
+        let in_force = link.view().in_force;
+        let comparison = &mut backfills.context.state.lock().comparison;
+        comparison.take_if(|running| {
+            running.tables.iter().any(|table| in_force.changed_in(*table) > version)
+        });
         Ok(None)
     }
 }

@@ -13,6 +13,8 @@ use tidewire_cdc::replication::progress::{CdcProgress, StreamPosition};
 use tidewire_cdc::stream::catalog::SchemaChange;
 use tidewire_cdc::stream::encode::{EncodeError, EncodedBatch, EncodedRecord};
 use tidewire_cdc::stream::snapshot::awaits_reconnect;
+use tidewire_cdc::stream::table_set::{TableSet, TargetTopic};
+use tidewire_cdc::tables::objects::topic_patterns;
 use tidewire_delivery::pacing::{MAX_COMMIT_INTERVAL, SourceLag};
 use tidewire_kafka::{ProducerHeaders, ProducerRecord};
 use tidewire_postgres::Feedback;
@@ -27,14 +29,19 @@ use super::state::ShardContext;
 use crate::clock::wall_now;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, TransactionWriter};
 use crate::runtime::exit::RestartReason;
+use crate::runtime::monitor::WatchedPins;
 use crate::runtime::pool::BatchPool;
 use crate::runtime::positions::SealedPosition;
 use crate::runtime::sink::{OutgoingRecord, Sink};
 use crate::runtime::status::CommitStats;
+use crate::runtime::target::SinkTopic;
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long a reading of the source's WAL end stays valid. It is polled every second.
 const WAL_END_MAX_AGE: Duration = Duration::from_millis(2_500);
+
+/// The low bits of a record's tag are the index of its topic, and the others its partition.
+const TOPIC_BITS: u32 = u16::BITS;
 
 /// Writes encoded PostgreSQL changes to the sink.
 pub(crate) struct PostgresWriter {
@@ -67,7 +74,8 @@ pub(crate) struct PostgresWriter {
     unpersisted: VecDeque<(u64, Lsn)>,
     persisted: Lsn,
     schema_topic: Option<usize>,
-    topics: Vec<String>,
+    topics: Arc<[TargetTopic]>,
+    watched_pins: WatchedPins,
     awaited_commit: Arc<Notify>,
 }
 
@@ -84,6 +92,8 @@ struct Pending {
     has_changes: bool,
     /// Whether the decode stage waits for the commit of the records.
     is_awaited: bool,
+    /// The last table set that has taken effect among the records.
+    set: Option<Arc<TableSet>>,
 }
 
 /// The inputs of [`PostgresWriter::new`].
@@ -101,8 +111,10 @@ pub(crate) struct PostgresWriterParts {
     pub(crate) persisted: Lsn,
     /// The index of the topic for schema changes.
     pub(crate) schema_topic: Option<usize>,
-    /// The names of the sink's topics.
-    pub(crate) topics: Vec<String>,
+    /// The sink's topics.
+    pub(crate) topics: Arc<[TargetTopic]>,
+    /// Receives the pins of further topics.
+    pub(crate) watched_pins: WatchedPins,
     /// Notified when a batch that the decode stage waits for has become durable.
     pub(crate) awaited_commit: Arc<Notify>,
 }
@@ -130,6 +142,7 @@ impl PostgresWriter {
             persisted: parts.persisted,
             schema_topic: parts.schema_topic,
             topics: parts.topics,
+            watched_pins: parts.watched_pins,
             awaited_commit: parts.awaited_commit,
         }
     }
@@ -158,11 +171,29 @@ impl PostgresWriter {
         });
         let headers = ProducerHeaders::Pairs(with_identity.as_ref().unwrap_or(headers));
         let value = (!record.tombstone).then_some(value);
-        // The tag encodes the partition and the topic, which `take_acknowledged` recovers from it.
-        let tag = Some(partition as usize * self.topics.len() + topic);
+        let tag = Some((partition as usize) << TOPIC_BITS | topic);
         let record =
             ProducerRecord { partition, key, value, headers, tag, ..ProducerRecord::default() };
         writer.send(&OutgoingRecord { topic, record })
+    }
+
+    /// Registers the topics that are new, so that their pins commit with their first records.
+    fn set_topics(&mut self, topics: &Arc<[TargetTopic]>, sink: &mut Sink) {
+        for TargetTopic { pin, adopted, .. } in topics.iter().skip(self.topics.len()) {
+            sink.add_topic(&SinkTopic { name: pin.name.clone(), compression: None });
+            sink.note_pin(&pin.name, adopted.clone());
+            self.context.state.log_ends().lock().add(pin);
+            self.progress.set_pin(pin.clone());
+            self.watched_pins.set(pin.clone());
+        }
+        self.topics = Arc::clone(topics);
+    }
+
+    /// Notes a table set, whose marks become part of the next position.
+    fn set_tables(&mut self, set: &Arc<TableSet>, sink: &mut Sink) {
+        self.progress.set_publications(Arc::clone(&set.marks));
+        sink.set_topic_patterns(topic_patterns(set.rules.rules(), set.rules.database()));
+        self.pending.set = Some(Arc::clone(set));
     }
 
     /// Advances the pending position to the end of a batch. Returns whether to commit it
@@ -252,9 +283,8 @@ impl PostgresWriter {
         let log_ends = self.context.state.log_ends();
         let mut log_ends = log_ends.lock();
         for (tag, offsets) in sink.queue().take_acknowledged() {
-            // `send` has set the tag to `partition * topics + topic`.
-            let topic = &self.topics[tag % self.topics.len()];
-            if let Ok(partition) = u32::try_from(tag / self.topics.len()) {
+            let topic = &self.topics[tag % (1 << TOPIC_BITS)].pin.name;
+            if let Ok(partition) = u32::try_from(tag >> TOPIC_BITS) {
                 log_ends.acknowledge(topic, partition, offsets);
             }
         }
@@ -315,6 +345,12 @@ impl RouteWriter for PostgresWriter {
         batch: Box<EncodedBatch>,
         writer: &mut TransactionWriter,
     ) -> Result<BatchOutcome, Fault> {
+        if let Some(topics) = &batch.topics {
+            self.set_topics(topics, &mut writer.sink);
+        }
+        if let Some(set) = &batch.set {
+            self.set_tables(set, &mut writer.sink);
+        }
         for (SchemaChange { key, value }, topic) in
             batch.schema_changes.iter().zip(self.schema_topic.into_iter().cycle())
         {
@@ -338,6 +374,12 @@ impl RouteWriter for PostgresWriter {
         } else if batch.end.is_awaited {
             self.pending.is_awaited = true;
             commit_now = true;
+        }
+        // A table that joins or leaves is shown as soon as possible.
+        if batch.set.is_some() && batch.tables.is_some() && !writer.is_committed() {
+            commit_now |= !self.in_atomic_transaction();
+        } else if !commit_now && writer.is_committed() && self.pending.set.is_some() {
+            self.tables.committed(self.progress.durable().position(), self.pending.set.take());
         }
 
         let Counters { insert, update, delete, truncate, bytes, .. } = batch.counters;
@@ -409,7 +451,7 @@ impl RouteWriter for PostgresWriter {
     ) -> Result<(), Fault> {
         let pending = std::mem::take(&mut self.pending);
         let position = self.progress.committed(writer.elapsed())?.position();
-        self.tables.committed(position);
+        self.tables.committed(position, pending.set);
         if pending.is_awaited {
             self.awaited_commit.notify_one();
         }

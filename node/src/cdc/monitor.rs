@@ -1,37 +1,29 @@
-//! Monitors the publication and the source's WAL. Stops the pipeline when it detects a change that
-//! invalidates what startup verified.
+//! Monitors the source's WAL and hosts, and the settings of the topics. Stops the pipeline when it
+//! detects a change that invalidates what startup verified.
 
-mod catalog;
 mod compaction;
 mod hosts;
-mod idle_catalog;
-mod problems;
-mod statistics;
 mod stream;
-mod tables;
 mod wal_holder;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::ArbiterHandle;
 use tidewire_cdc::replication::holder::SessionOwner;
-use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_kafka::KafkaSettings;
 use tidewire_postgres::{Feedback, SourceConnector};
 use tidewire_shared::documents::spec::PostgresTask;
-use tidewire_shared::{Lsn, TableOid, WallTime};
+use tidewire_shared::{Lsn, WallTime};
 use tokio::sync::{Notify, watch};
 
 use self::compaction::PolicyMonitor;
 pub(crate) use self::compaction::cleanup_policies;
 use self::hosts::HostMonitor;
 use self::stream::WalMonitor;
-use self::tables::TableMonitor;
 use super::backfill::{TableStatus, TrackerLink};
-use super::publication::SourceObjects;
-use super::state::{OtherTasks, ShardContext};
+use super::state::ShardContext;
+use super::tables::{OwnedTables, TableOwner};
 use crate::runtime::pipeline::Pipeline;
 
 /// The timeout of a description of topics.
@@ -56,32 +48,32 @@ pub(crate) struct SourceMonitor {
     pub(crate) slot: String,
     /// Identifies this shard's sessions on the server.
     pub(crate) owner: SessionOwner,
+    /// The document at the startup. Its `objects` and rate limits may be outdated.
     pub(crate) task: PostgresTask,
-    /// The tables that had a changelog at startup.
-    pub(crate) changelogs: BTreeSet<TableOid>,
     pub(crate) feedback: Feedback,
-    pub(crate) objects: Arc<SourceObjects>,
-    pub(crate) task_tables: Arc<[TaskTable]>,
     pub(crate) target: KafkaSettings,
-    /// All topics that the task writes to.
-    pub(crate) topics: BTreeSet<String>,
     pub(crate) tables: TableStatus,
     pub(crate) end: watch::Sender<WalEnd>,
     /// Requests an immediate heartbeat, if heartbeats are enabled.
     pub(crate) heartbeat_request: Option<Arc<Notify>>,
     pub(crate) context: ShardContext,
-    pub(crate) other_tasks: OtherTasks,
 }
 
 impl SourceMonitor {
-    /// Starts the monitors. Those of the WAL and of the tables have separate connections, so that
+    /// Starts the monitors and the owner of the tables. The owner has its own connection, so that
     /// table locks cannot delay the poll of the WAL's end.
-    pub(super) fn spawn(self, pipeline: &Pipeline, arbiter: &ArbiterHandle, link: &TrackerLink) {
+    pub(super) fn spawn(
+        self,
+        pipeline: &Pipeline,
+        arbiter: &ArbiterHandle,
+        link: &TrackerLink,
+        owned: OwnedTables,
+    ) {
         let monitor = Arc::new(self);
         let jobs = &monitor.context.telemetry.jobs;
         let (hosts, hosts_link) = HostMonitor::new(&monitor);
         pipeline.spawn_periodic(arbiter, jobs, WalMonitor::new(&monitor, hosts_link));
-        pipeline.spawn_periodic(arbiter, jobs, TableMonitor::new(&monitor, link.clone()));
+        pipeline.spawn_periodic(arbiter, jobs, TableOwner::new(owned, &monitor, link.clone()));
         pipeline.spawn_periodic(arbiter, jobs, PolicyMonitor::new(&monitor, link.clone()));
         pipeline.spawn_periodic(arbiter, jobs, hosts);
     }

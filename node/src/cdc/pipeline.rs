@@ -4,6 +4,7 @@
 //!     backfills ─┐
 //!   comparisons ─┤ TrackerMessage
 //!      monitors ─┤
+//!   table owner ─┤ TableSet
 //!                ▼
 //!  source ───► decode ─ChangeBatch─► encode ─EncodedBatch─► produce ═► Kafka
 //!     ▲  RawBatch                                              │
@@ -23,7 +24,6 @@ mod source;
 mod spool;
 mod truncate;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::{Arbiter, ArbiterHandle};
@@ -45,6 +45,7 @@ use super::backfill::{Backfills, TrackerLink};
 use super::delivery::PostgresWriter;
 use super::monitor::SourceMonitor;
 use super::state::ShardContext;
+use super::tables::{OwnedTables, TableSetLink};
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::Pipeline;
@@ -60,6 +61,8 @@ pub(crate) struct PostgresParts {
     pub(crate) reader: ChangeReader,
     pub(crate) backfills: Backfills,
     pub(crate) decoder: ChangeDecoder,
+    pub(crate) owned_tables: OwnedTables,
+    pub(crate) sets: TableSetLink,
     pub(crate) truncates: TruncateHandler,
     pub(crate) encoding: TaskEncoder,
     /// The interval of heartbeat records, if the task writes them.
@@ -93,6 +96,7 @@ pub(crate) fn build_postgres(
 
     let encode = EncodeStage {
         encoding: parts.encoding,
+        sets: parts.sets.clone(),
         context: context.clone(),
         input_pool: changes.clone(),
         output_pool: parts.pool,
@@ -100,11 +104,10 @@ pub(crate) fn build_postgres(
     };
     let encode = pipeline.spawn_stage("encode", codec, encode);
 
-    let objects = Arc::clone(&parts.source_monitor.objects);
     let decode = DecodeStage::new(
         parts.decoder,
         parts.source,
-        objects,
+        parts.sets,
         parts.truncates,
         changes,
         encode,
@@ -116,7 +119,7 @@ pub(crate) fn build_postgres(
 
     let jobs = &telemetry.jobs;
     pipeline.spawn_blocking(source, jobs, parts.target_monitor);
-    parts.source_monitor.spawn(&pipeline, &Arbiter::current(), &link);
+    parts.source_monitor.spawn(&pipeline, &Arbiter::current(), &link, parts.owned_tables);
     parts.backfills.spawn(&pipeline, source, &link);
     if let Some(interval) = parts.tick {
         pipeline.spawn_repeating("tick", source, Ticker { interval, decode });

@@ -5,74 +5,65 @@
 //! changes that the task needs. A mark records a publication's catalog rows, so that a later
 //! comparison reveals a gap. A deferred table is left out until it can be published.
 
+mod alignment;
 mod change;
 mod chunks;
 mod concurrent;
 mod current;
 mod deferred;
-mod listing;
 mod partial;
 mod removed;
 mod set;
+mod table_set;
 mod warnings;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use tidewire_cdc::checks::plan::{TableListing, TablePlan, TablePlanner};
 use tidewire_cdc::checks::topic_settings::TableKeys;
-use tidewire_cdc::replication::publish::{
-    self, PublicationDiff, PublicationPlan, PublicationPlans, publishes_generated,
-};
-use tidewire_cdc::stream::snapshot::{TaskTable, UnpublishedTable};
+use tidewire_cdc::replication::publish::{self, PublicationPlans};
+use tidewire_cdc::stream::snapshot::UnpublishedTable;
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::objects::{ListedTable, TopicNames};
-use tidewire_cdc::tables::relation::RelationPurpose;
 use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_cdc::tables::table_state::RestrictionChange;
 use tidewire_cdc::values::facts::TableFacts;
 use tidewire_postgres::{Sql, catalog, publication};
-use tidewire_shared::documents::spec::{PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, ShardId, TableOid, TablePositions};
+use tidewire_shared::documents::spec::{ObjectRule, PostgresTask, TableName, try_filter};
+use tidewire_shared::{Fault, FaultKind, PgPosition, ShardId, TableOid, TablePositions};
 
 use self::change::PublicationChange;
-use self::current::CurrentPublication;
-use self::deferred::{DeferredTables, deferrable};
+use self::deferred::deferrable;
+pub(crate) use self::partial::detect_external_filter;
 use self::set::{Publication, Publications};
-use super::selection::{TableListing, TableSelection};
+use super::selection::TableSelection;
 use crate::runtime::assignment::ShardAssignment;
 
 /// The tables and publications that a shard replicates.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct SourceObjects {
-    selection: Arc<TableSelection>,
+    selection: TableSelection,
     pub(crate) publications: Publications,
-    tables: TaskTables,
-    /// Tables that are excluded from `tables` until they can be published.
-    deferred: DeferredTables,
-    /// The tables that were left out when `tables` was resolved.
-    pub(crate) left_out: Vec<UnpublishedTable>,
-    /// The tables that waited when `tables` was resolved, because the document restricts a former
-    /// name.
-    pub(crate) restricted: Vec<UnpublishedTable>,
-    /// What the same listing showed about the restricted tables, which the position does not have
-    /// yet.
-    pub(crate) restriction_changes: Vec<RestrictionChange>,
-    /// The state of the task's tables, for as long as the publications have no stored position.
-    pub(crate) table_state: Option<Arc<TablePositions>>,
-    /// The tables that patterns matched when `tables` was resolved.
-    matched: BTreeMap<TableName, ListedTable>,
-    /// The topics whose tables wait, each with the reason.
-    pub(crate) missing_topics: BTreeMap<String, MissingTopic>,
-    /// The unique keys of the published tables when the stream started, by OID.
-    keys: HashMap<TableOid, TableKeys>,
-}
+    /// The rules with the values of their salts, which are read once for each document.
+    rules: Option<Arc<[ObjectRule]>>,
+    /// The state of the task's tables, or `None` if the task has not started.
+    pub(crate) stored: Option<Arc<TablePositions>>,
+    /// Whether a table waits if the document restricts one of its former names.
+    pub(crate) reviews_restrictions: bool,
+    /// The topics that the task has already given out.
+    pub(crate) topic_names: TopicNames,
+    /// The last set that the running pipeline has got.
+    pub(crate) earlier: Arc<TableSet>,
 
-/// A target topic that is missing or unusable. The tables that are routed to it wait.
-#[derive(Clone, Debug)]
-pub(crate) struct MissingTopic {
-    pub(crate) fault: Fault,
-    /// Whether the topic exists, but was recreated or belongs to another task.
-    pub(crate) exists: bool,
+    pub(crate) listing: TableListing,
+    /// The unique keys of the task's tables, by OID. Those of a published table are read once.
+    keys: HashMap<TableOid, TableKeys>,
+    /// The tables that cannot be published now.
+    deferred: Vec<UnpublishedTable>,
+    pub(crate) plan: TablePlan,
+    /// The tables of `plan` that existed when they were listed.
+    matched: BTreeMap<TableName, ListedTable>,
 }
 
 impl SourceObjects {
@@ -80,113 +71,125 @@ impl SourceObjects {
         let selection = TableSelection::new(spec, Some(shard));
         Self {
             publications: Publications::new(&selection),
-            selection: Arc::new(selection),
-            tables: TaskTables::default(),
-            deferred: DeferredTables::default(),
-            left_out: Vec::new(),
-            restricted: Vec::new(),
-            restriction_changes: Vec::new(),
-            table_state: None,
-            matched: BTreeMap::new(),
-            missing_topics: BTreeMap::new(),
+            selection,
+            rules: None,
+            stored: None,
+            reviews_restrictions: false,
+            topic_names: TopicNames::default(),
+            earlier: Arc::default(),
+            listing: TableListing::default(),
             keys: HashMap::new(),
+            deferred: Vec::new(),
+            plan: TablePlan::default(),
+            matched: BTreeMap::new(),
         }
     }
 
     /// Like [`Self::new`], for the owner of a shard.
     pub(crate) fn for_assignment(spec: &PostgresTask, assignment: &ShardAssignment) -> Self {
         let mut objects = Self::new(spec, &assignment.shard);
-        objects.table_state = Some(Arc::default());
+        objects.reviews_restrictions = true;
         objects.publications.acknowledged.clone_from(&assignment.acknowledged);
         objects
     }
 
-    /// Sets the topic names that the task has already assigned to tables. Must precede
-    /// [`Self::resolve`].
-    pub(crate) fn set_topic_names(&mut self, topic_names: TopicNames) {
-        self.tables = TaskTables::unresolved(topic_names);
+    pub(crate) fn task(&self) -> &PostgresTask {
+        &self.selection.task
     }
 
-    /// Resolves the task's current tables and plans their publications. Checks for gaps before
-    /// anything is altered, so that Tidewire's own changes cannot hide external ones.
+    /// Continues with another revision of the document, which must have the same publications.
+    pub(crate) fn set_task(&mut self, task: &PostgresTask, shard: &ShardId) {
+        if task.objects != self.task().objects {
+            self.rules = None;
+        }
+        self.selection = TableSelection::new(task, Some(shard));
+    }
+
+    /// Sets the shard's stored position, from which publication gaps are detected.
+    pub(crate) fn set_position(&mut self, position: &PgPosition) {
+        self.stored = Some(position.tables.clone().unwrap_or_default());
+        self.publications.set_position(position);
+    }
+
+    /// Lists the source's tables, and plans the task's tables and their publications. Checks for
+    /// gaps before anything is altered, so that Tidewire's own changes cannot hide external ones.
     pub(crate) async fn resolve(&mut self, sql: &mut Sql) -> Result<(), Fault> {
-        let stored = self.publications.stored.as_ref().and_then(|position| position.tables.clone());
-        let listing = self.survey(sql, stored.as_deref().or(self.table_state.as_deref())).await?;
-        self.restricted = listing.restricted_tables();
-        let TableListing { tables: listed, excluded_partitions, left_out, restrictions } = listing;
-        self.left_out = left_out;
-        self.restriction_changes = restrictions.changes;
+        self.read(sql).await?;
+        self.check(sql).await
+    }
 
-        let taken = self.tables.topic_names().clone();
-        let rules = self.selection.rules_with_salts()?;
-        self.tables = TaskTables::resolve_after(
-            taken,
-            &rules,
-            &self.selection.task.source.database,
-            &listed,
-        )?
-        .with_format(Arc::new(self.selection.task.format.clone()))
-        .omitting_generated(self.publications.managed && publishes_generated(sql.version_num()))
-        .excluding(excluded_partitions);
-        self.tables.remove(|name| self.deferred.has_name(name));
+    /// The first half of [`Self::resolve`], which lists and plans.
+    pub(crate) async fn read(&mut self, sql: &mut Sql) -> Result<(), Fault> {
+        let mut listing = self.selection.survey(sql).await?;
+        if self.reviews_restrictions {
+            let stored = self.stored.clone().unwrap_or_default();
+            self.selection.review_restrictions(sql, &stored, &mut listing).await?;
+        }
+        self.listing = listing;
+        self.publications.read(sql).await?;
+        self.keys.retain(|oid, _| self.earlier.names.contains_key(oid));
+        self.load_keys(sql).await?;
+        self.deferred.clear();
+        self.make_plan(sql).await
+    }
 
-        self.matched = listed
-            .iter()
-            .filter(|table| self.tables.rule(&table.name).is_some())
-            .filter(|table| !self.tables.names_explicitly(&table.name))
-            .map(|table| (table.name.clone(), table.clone()))
-            .collect();
+    /// The second half of [`Self::resolve`], which checks the publications.
+    pub(crate) async fn check(&mut self, sql: &Sql) -> Result<(), Fault> {
+        self.publications.check_gaps(sql).await?;
+        self.publications.check_removed_tables(sql).await
+    }
+
+    /// Plans the tables and the publications from the last listing.
+    async fn make_plan(&mut self, sql: &mut Sql) -> Result<(), Fault> {
+        let rules = match self.rules.take() {
+            Some(rules) => rules,
+            None => self.selection.rules_with_salts()?.into(),
+        };
+        let planner = TablePlanner {
+            task: &self.selection.task,
+            rules: self.rules.insert(rules),
+            stored: self.stored.as_deref(),
+            topic_names: &self.topic_names,
+            earlier: &self.earlier,
+            listing: &self.listing,
+            keys: &self.keys,
+            published: &self.publications.published(),
+            deferred: &self.deferred,
+        };
+        self.plan = planner.plan()?;
+        let listed = std::mem::take(&mut self.plan.listed);
 
         let plans = if self.publications.managed {
             let facts = self.filtered_table_facts(sql).await?;
             let mut plans =
-                PublicationPlans::managed(&self.tables, &listed, &facts, sql.version_num());
-            plans.changes.publish.truncate |= changelog::repairs_truncates(&self.selection.task);
+                PublicationPlans::managed(self.tables(), &listed, &facts, sql.version_num());
+            plans.changes.publish.truncate |= changelog::repairs_truncates(self.task());
             plans
         } else {
-            PublicationPlans::existing(&self.tables)
+            let waiting: BTreeSet<_> = self.plan.waits.iter().map(|table| &table.name).collect();
+            let mut plans = PublicationPlans::existing(self.tables());
+            plans.changes.tables.retain(|table| !waiting.contains(&table.name));
+            plans
         };
         self.publications.set_plans(plans);
-        self.refresh_and_check(sql).await
+
+        let matched = listed.into_iter().filter(|table| self.tables().rule(&table.name).is_some());
+        self.matched = matched.map(|table| (table.name.clone(), table)).collect();
+        self.absorb_concurrent_ddl(sql).await
     }
 
     /// Returns the task's resolved tables.
     pub(crate) fn tables(&self) -> &TaskTables {
-        &self.tables
+        &self.plan.tables
     }
 
     /// Reads the catalog entries of tables whose rows or columns may be filtered on the server.
     async fn filtered_table_facts(&self, sql: &mut Sql) -> Result<Vec<TableFacts>, Fault> {
         let filter_on = self.selection.task.source.filter_on;
-        match publish::server_filtered_tables(&self.tables, filter_on).as_slice() {
+        match publish::server_filtered_tables(self.tables(), filter_on).as_slice() {
             [] => Ok(Vec::new()),
             names => catalog::tables(sql, names).await,
         }
-    }
-
-    /// Returns the tables whose row filter or column list must change because their replica
-    /// identity or columns changed. A filter that conflicts with the replica identity makes the
-    /// application's UPDATE and DELETE fail.
-    pub(crate) async fn tables_with_stale_filters(
-        &self,
-        sql: &mut Sql,
-    ) -> Result<Vec<String>, Fault> {
-        if !self.publications.managed {
-            return Ok(Vec::new());
-        }
-        let facts = self.filtered_table_facts(sql).await?;
-        let now = PublicationPlans::managed(&self.tables, &[], &facts, sql.version_num());
-        let now: Vec<_> =
-            std::iter::once(now.changes).chain(now.inserts).flat_map(|plan| plan.tables).collect();
-        let before = self.publications.planned();
-        let existing = before.filter(|table| facts.iter().any(|found| found.name == table.name));
-        let stale = existing.filter(|table| {
-            now.iter().any(|current| {
-                current.name == table.name
-                    && publish::filter_hash(current) != publish::filter_hash(table)
-            })
-        });
-        Ok(stale.map(|table| table.name.to_string()).collect())
     }
 
     /// Creates the managed publications if they do not exist. Called only at the first start.
@@ -267,9 +270,7 @@ impl SourceObjects {
         self.defer_blocked_tables(sql).await?;
         let missing =
             self.publications.list.iter().filter(|publication| publication.observed.is_none());
-        let missing: Vec<_> = missing
-            .map(|publication| PublicationChange::new(&publication.name, &publication.plan, None))
-            .collect();
+        let missing: Vec<_> = missing.map(|publication| self.creation_of(publication)).collect();
         if !self.publications.managed
             && let Some(first) = missing.first()
         {
@@ -280,127 +281,46 @@ impl SourceObjects {
         self.check_and_apply(sql, &missing).await
     }
 
+    /// Returns the change that creates a publication. Once the task has started, a table that does
+    /// not exist waits instead of failing that.
+    fn creation_of(&self, publication: &Publication) -> PublicationChange {
+        let mut change = PublicationChange::new(&publication.name, &publication.plan, None);
+        if self.stored.is_some() {
+            change.plan.tables.retain(|table| table.oid != TableOid::INVALID);
+        }
+        change
+    }
+
     /// Reloads the publications and checks for gaps since this or the previous owner last checked
     /// them.
     pub(crate) async fn refresh_and_check(&mut self, sql: &Sql) -> Result<(), Fault> {
         self.refresh(sql).await?;
-        self.publications.check_gaps(sql).await
+        self.check(sql).await
     }
 
-    /// Caches the keys of the published tables, because a table may be dropped before its rows
-    /// arrive.
-    pub(crate) async fn load_keys(&mut self, sql: &Sql) -> Result<(), Fault> {
-        let oids: Vec<TableOid> = self.publications.published().into_keys().collect();
-        let mut found = catalog::keys(sql, &oids).await?;
-        self.keys =
-            oids.into_iter().map(|oid| (oid, found.remove(&oid).unwrap_or_default())).collect();
+    /// Reads the keys of the selected tables that have none in `keys`.
+    async fn load_keys(&mut self, sql: &Sql) -> Result<(), Fault> {
+        let unread = self.listing.tables.iter().filter(|table| !self.keys.contains_key(&table.oid));
+        let selected = try_filter(unread, |table| {
+            Ok(ObjectRule::index_of(&self.selection.rules, &table.name)?.is_some())
+        })?;
+        let oids: Vec<_> = selected.iter().map(|table| table.oid).collect();
+        if !oids.is_empty() {
+            let mut found = catalog::keys(sql, &oids).await?;
+            self.keys.extend(oids.iter().map(|oid| (*oid, found.remove(oid).unwrap_or_default())));
+        }
         Ok(())
     }
 
-    /// Returns the keys of the published tables, by OID.
-    pub(crate) fn keys(&self) -> &HashMap<TableOid, TableKeys> {
-        &self.keys
+    /// Reads the keys of all selected tables again.
+    pub(crate) async fn reload_keys(&mut self, sql: &Sql) -> Result<(), Fault> {
+        self.keys.clear();
+        self.load_keys(sql).await
     }
 
     async fn refresh(&mut self, sql: &Sql) -> Result<(), Fault> {
         self.publications.read(sql).await?;
         self.absorb_concurrent_ddl(sql).await
-    }
-
-    /// Aligns the managed publications with the task's current tables by adding and removing
-    /// tables. A table's changes are delivered from the time it is added.
-    ///
-    /// A table that cannot be published does not block the update of the others, because an
-    /// outdated filter can make the application's statements fail. Such a table is deferred, but
-    /// one that is named explicitly and unsafe to publish is reported as an error afterwards.
-    ///
-    /// The publications must have just been read, as by [`Self::resolve`].
-    pub(crate) async fn align(&mut self, sql: &mut Sql) -> Result<(), Fault> {
-        let started = self.publications.list.first().is_some_and(|first| first.observed.is_some());
-        if !self.publications.managed || !started {
-            return Ok(());
-        }
-
-        self.defer_blocked_tables(sql).await?;
-        self.publications.omit_unused_publication();
-        let position = self.publications.stored.as_ref().map(|stored| stored.lsn);
-        let mut changes = Vec::new();
-        let mut faults = Vec::new();
-        let mut to_defer = Vec::new();
-
-        for Publication { name, plan, observed, .. } in &self.publications.list {
-            let current = CurrentPublication::read(sql, observed.as_ref(), plan).await?;
-            let align = |plan: &PublicationPlan| {
-                current.as_ref().map(|current| current.align(plan, position)).transpose()
-            };
-            let mut change = PublicationChange::new(name, plan, align(plan)?);
-            if plan.publish.update {
-                let unsafe_tables = self.unsafe_tables(sql, change.added()).await?;
-
-                // A table that is both dropped and added only gets another filter, and is not new.
-                // A child table that was published implicitly with its parent was never checked, so
-                // it counts as new.
-                let inherited = |table: &TableName| {
-                    current.as_ref().is_some_and(|current| current.inherited.contains(table))
-                };
-                let new_unsafe: Vec<_> = unsafe_tables
-                    .iter()
-                    .filter(|(table, _)| inherited(table) || !change.dropped().contains(table))
-                    .collect();
-                // A table must not leave the other publication unless it can join this one.
-                if let Some((_, fault)) = new_unsafe
-                    .iter()
-                    .find(|(table, _)| self.publications.publishes(table) && !inherited(table))
-                {
-                    return Err(fault.clone());
-                }
-
-                to_defer.extend(deferrable(change.added(), new_unsafe.iter().copied()));
-                if !new_unsafe.is_empty() {
-                    let mut rest = plan.clone();
-                    rest.tables
-                        .retain(|table| !new_unsafe.iter().any(|(name, _)| *name == table.name));
-                    change = PublicationChange::new(name, &rest, align(&rest)?);
-                }
-                let named =
-                    unsafe_tables.iter().filter(|(table, _)| self.tables.names_explicitly(table));
-                faults.extend(named.map(|(_, fault)| fault.clone()));
-            }
-
-            if let Some(alignment) = &mut change.alignment {
-                alignment.generated_columns = publishes_generated(sql.version_num())
-                    && observed.as_ref().is_some_and(|observed| !observed.generated_columns);
-            }
-            if !change.alignment.as_ref().is_some_and(PublicationDiff::is_empty) {
-                changes.push(change);
-            }
-        }
-
-        if !to_defer.is_empty() {
-            self.defer_tables(sql, to_defer).await?;
-            return Box::pin(self.align(sql)).await;
-        }
-
-        if let Err(fault) = self.apply(sql, &changes).await {
-            let before = self.matched.len();
-            self.refresh(sql).await?;
-            // Each attempt has fewer tables, so the recursion ends however fast tables are
-            // replaced.
-            return if self.matched.len() < before {
-                Box::pin(self.align(sql)).await
-            } else {
-                Err(fault)
-            };
-        }
-
-        let planned = self.publications.planned();
-        // A planned table has no OID if it does not exist.
-        let absent = planned.filter(|table| table.named && table.oid == TableOid::INVALID);
-        let log_lines = absent.map(|table| {
-            format!("table {} was dropped; the task continues without it", table.name)
-        });
-        self.publications.log_lines.extend(log_lines.collect::<Vec<_>>());
-        faults.into_iter().next().map_or(Ok(()), Err)
     }
 
     /// Applies the changes unless one would make the application's statements fail. Repeats that
@@ -416,36 +336,11 @@ impl SourceObjects {
                 return Err(fault.clone());
             }
         }
-        self.apply(sql, changes).await
-    }
-
-    async fn apply(&mut self, sql: &Sql, changes: &[PublicationChange]) -> Result<(), Fault> {
         if changes.is_empty() {
             return Ok(());
         }
         self.publications.apply(sql, changes).await?;
         self.refresh(sql).await
-    }
-
-    /// Returns the task's published tables that have a topic.
-    pub(crate) fn task_tables(&self) -> Vec<TaskTable> {
-        let published = self.publications.observed().flat_map(|observed| &observed.tables);
-        let tables = published.filter_map(|table| {
-            let rule = self.tables.rule(&table.name)?;
-            let topic = self.tables.topic_of(rule).unwrap_or_default().to_owned();
-            let name = table.name.clone();
-            let inserts = rule.operations.insert;
-            let keys = self.keys.get(&table.oid).map_or_else(Vec::new, |keys| keys.unique.clone());
-            (!self.missing_topics.contains_key(&topic)).then_some(TaskTable {
-                oid: table.oid,
-                name,
-                topic,
-                inserts,
-                is_outbox: rule.purpose != RelationPurpose::Table,
-                keys,
-            })
-        });
-        tables.collect()
     }
 }
 

@@ -4,12 +4,11 @@
 mod left_out;
 mod restricted;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_cdc::checks::assess::{Assessor, TableProblem, TableProblemKind};
+use tidewire_cdc::checks::plan::TableListing;
 use tidewire_cdc::replication::publish::publishes_roots;
-use tidewire_cdc::stream::catalog::ReviewedRestrictions;
-use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_cdc::tables::objects::{self, ExcludedPartitions, ListedTable};
 use tidewire_cdc::values::facts::{CHUNK_SCHEMA, PublicationFacts};
 use tidewire_postgres::{Sql, assessment, catalog, hypertables, publication, server};
@@ -26,17 +25,6 @@ pub(crate) struct TableSelection {
     pub(crate) rules: Vec<ObjectRule>,
     /// The names of the main publication and, if that is managed, of the insert-only one.
     pub(crate) publications: Vec<String>,
-}
-
-/// The tables of the source.
-#[derive(Default)]
-pub(crate) struct TableListing {
-    /// The tables that patterns may match.
-    pub(crate) tables: Vec<ListedTable>,
-    pub(crate) excluded_partitions: ExcludedPartitions,
-    pub(crate) left_out: Vec<UnpublishedTable>,
-    /// Empty until [`TableSelection::review_restrictions`].
-    pub(crate) restrictions: ReviewedRestrictions,
 }
 
 /// The problems of some tables.
@@ -76,20 +64,21 @@ impl TableSelection {
     /// Lists the tables that patterns may match. With an unmanaged publication, only its tables
     /// qualify.
     pub(crate) async fn list(&self, sql: &mut Sql) -> Result<Vec<ListedTable>, Fault> {
-        Ok(self.survey(sql, |_| false).await?.tables)
+        Ok(self.survey(sql).await?.tables)
     }
 
-    /// Like [`Self::list`], but also returns the omitted tables. Each table for which `waits` is
-    /// true is omitted too.
-    pub(crate) async fn survey(
-        &self,
-        sql: &mut Sql,
-        waits: impl Fn(&ListedTable) -> bool,
-    ) -> Result<TableListing, Fault> {
+    /// Like [`Self::list`], but also returns the omitted tables. The result has no restrictions
+    /// until [`Self::review_restrictions`].
+    pub(crate) async fn survey(&self, sql: &mut Sql) -> Result<TableListing, Fault> {
         // Debezium counts `spatial_ref_sys` of PostGIS among the system tables, and excludes a
         // partition only by its own name.
         let follows_debezium = self.task.format.debezium.debezium_version.is_some();
         let mut listed = catalog::list(sql).await?;
+        let existing = listed.iter().map(|table| table.oid).collect();
+        let names: BTreeSet<_> = self.rules.iter().flat_map(|rule| &rule.tables).collect();
+        let named = listed.iter().filter(|table| names.contains(&table.name));
+        let named = named.map(|table| (table.name.clone(), table.oid)).collect();
+
         let mut excluded_partitions = ExcludedPartitions::default();
         if !follows_debezium {
             excluded_partitions = ExcludedPartitions::find(&self.rules, &listed)?;
@@ -97,7 +86,7 @@ impl TableSelection {
 
         let heartbeat = self.task.source.heartbeat.target_table();
         let selects_leaves = self.task.selects_leaves(publishes_roots(sql.version_num()));
-        listed.retain(|table| !excluded_partitions.contains(&table.name) && !waits(table));
+        listed.retain(|table| !excluded_partitions.contains(&table.name));
         listed.retain(|table| heartbeat.as_ref() != Some(&table.name));
         listed.retain(|table| {
             let needs_name = (selects_leaves && table.is_partitioned)
@@ -123,6 +112,9 @@ impl TableSelection {
             tables: listed,
             excluded_partitions,
             left_out,
+            named,
+            existing,
+            version_num: sql.version_num(),
             ..TableListing::default()
         })
     }

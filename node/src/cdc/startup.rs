@@ -1,42 +1,37 @@
 //! The startup steps of a PostgreSQL task.
 
-mod existing;
 mod found;
 mod parts;
 pub(crate) mod primary;
 mod recover;
 mod rewind;
-mod size_limits;
 mod source;
-mod topics;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parts::CdcPipelineBuilder;
 pub(crate) use rewind::{RepositionGoal, StoppedCdcShard};
 use source::SourceSide;
-use tidewire_cdc::checks::topic_settings::{compactable_topics, compacts_topics, limits_of};
-use tidewire_cdc::stream::encode::{DeadLetterTopic, TopicLimits};
+use tidewire_cdc::stream::encode::DeadLetterTopic;
 use tidewire_cdc::tables::objects::{TopicNames, topic_patterns};
-use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_delivery::facts::TopicFacts;
-use tidewire_delivery::startup::{PinPolicy, StartupFact, StreamStart, accepted_changes};
+use tidewire_delivery::startup::{PinPolicy, StartupFact, StreamStart};
 use tidewire_kafka::Idempotence;
 use tidewire_postgres::SourceConnector;
 use tidewire_proto::position::v1::SourceDatabase;
 use tidewire_shared::documents::spec::{BadRecord, PostgresTask};
 use tidewire_shared::{ByteSize, ClusterId, Fault, NodeName, PgPosition};
-use topics::{ResolvedTopics, TopicDemand};
+use tokio::sync::watch;
 
 use super::pipeline::PostgresParts;
 use super::state::{CdcState, OtherTasks, ShardContext};
+use super::tables::{ResolvedTopics, TopicResolver, policy};
 use crate::lease::Lease;
 use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::startup::RouteStartup;
-use crate::runtime::target::TargetSide;
+use crate::runtime::target::{TargetSide, step_out_of_order};
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::runtime::writers::OwnerCheck;
 
@@ -45,11 +40,10 @@ pub(crate) struct PostgresStartup<'a> {
     task: &'a PostgresTask,
     source: SourceSide,
     target: TargetSide,
-    /// The task's current tables and every topic that it may write to.
-    tables: TaskTables,
-    topic_limits: BTreeMap<String, TopicLimits>,
-    /// The topics whose settings need not be read again.
-    known_topics: Vec<TopicFacts>,
+    assignment: &'a ShardAssignment,
+    updates: watch::Receiver<Arc<ShardAssignment>>,
+    /// The topics that the task may write to, once they have been verified.
+    topics: Option<(TopicResolver, ResolvedTopics)>,
     /// Task log lines about changes to the target.
     log_lines: Vec<String>,
     state: CdcState,
@@ -62,21 +56,20 @@ pub(crate) struct PostgresStartup<'a> {
 impl<'a> PostgresStartup<'a> {
     pub(crate) fn new(
         task: &'a PostgresTask,
-        assignment: &ShardAssignment,
+        assignment: &'a ShardAssignment,
         cluster: &ClusterId,
         node: &NodeName,
         state: CdcState,
         other_tasks: OtherTasks,
-        _updates: tokio::sync::watch::Receiver<Arc<ShardAssignment>>,
+        updates: watch::Receiver<Arc<ShardAssignment>>,
     ) -> Result<Self, Fault> {
-        let known_topics = std::mem::take(&mut state.lock().reusable_topics);
         Ok(Self {
             task,
-            known_topics,
             source: SourceSide::new(task, assignment, cluster, state.clone())?,
             target: target(task, assignment, cluster, node, state.log_ends())?,
-            tables: TaskTables::default(),
-            topic_limits: BTreeMap::new(),
+            assignment,
+            updates,
+            topics: None,
             log_lines: Vec::new(),
             state,
             other_tasks,
@@ -145,55 +138,38 @@ impl RouteStartup for PostgresStartup<'_> {
     ) -> Result<StartupFact<PgPosition>, Fault> {
         let pinned = self.target.pins.iter().map(|pin| &pin.name);
         let topic_names = TopicNames::resume(self.task, stored_position.as_ref(), pinned);
-        let (mut tables, upgraded) = self.source.resolve(topic_names).await?;
-        let streamed = self.state.lock().reserve_streamed_topics(&mut tables)?;
-        let routed = self.state.lock().routed_topics.clone();
-        let compactable = if compacts_topics(self.task) {
-            compactable_topics(self.task, &tables, &self.source.keys().await?)
-        } else {
-            BTreeSet::new()
+        let upgraded = self.source.resolve(topic_names).await?;
+        let mut resolver = TopicResolver {
+            settings: self.target.settings.clone(),
+            pins: self.target.pins.clone(),
+            adopted: self.target.provenance.topics.clone(),
+            owner_check: self.owner_check.clone(),
+            startup: Some(self.target.progress.clone()),
+            state: self.state.clone(),
         };
-        let ResolvedTopics { mut described, missing } = topics::resolve(
-            self.task,
-            &mut self.target,
-            &mut tables,
-            TopicDemand { streamed, routed, known: self.known_topics.clone() },
-            compactable,
-            stored_position.as_ref(),
-            self.owner_check.clone(),
-        )
-        .await?;
-        // Stop requiring the streamed topics that are pinned and not missing. A pinned topic is
-        // used anyway if it exists, and may be deleted once no table needs it.
-        self.state.lock().streamed_topics.retain(|topic, _| {
-            let is_pinned = self.target.pins.iter().any(|pin| pin.name == *topic);
-            !is_pinned || missing.contains_key(topic)
-        });
-        self.source.set_missing_topics(missing);
-        if described.iter().flat_map(|(_, facts)| facts).any(TopicFacts::is_on_legacy_brokers) {
+        let mut topics = resolver.resolve(self.source.objects()).await?;
+        self.target.provenance.topics.clone_from(&resolver.adopted);
+
+        let described = std::mem::take(&mut topics.described);
+        let existing = || described.iter().flat_map(|(_, facts)| facts);
+        if existing().any(TopicFacts::is_on_legacy_brokers) {
             self.target.idempotence = Idempotence::Off;
         }
-        let refusal = size_limits::raise(self.task, &self.target.settings, &mut described).await?;
-        let existing = described.iter().flat_map(|(_, facts)| facts);
-        self.topic_limits =
-            existing.map(|facts| (facts.name.clone(), limits_of(self.task, facts))).collect();
-        self.known_topics = described.iter().filter_map(|(_, facts)| facts.clone()).collect();
-        let batch_limits = self.known_topics.iter().map(TopicFacts::max_batch_bytes);
-        let needs_new_producer = self.target.fit_batches(batch_limits);
+        let needs_new_producer =
+            self.target.fit_batches(existing().map(TopicFacts::max_batch_bytes));
         if needs_new_producer {
             return Ok(StartupFact::ProducerLost);
         }
-        self.tables = tables;
-        self.log_lines.extend(refusal);
-        self.log_lines.extend(accepted_changes(&self.target.pins, &described, policy(self.task)));
+        self.log_lines.append(&mut topics.log_lines);
+        let origins = Arc::new(topics.rules.topic_names().origins().clone());
+        self.topics = Some((resolver, topics));
 
         // The claim pins the new topics, so it must also say which tables they are for.
         let Some(mut position) = upgraded.or(stored_position) else {
             return Ok(StartupFact::TopicsFetched(described));
         };
         if let Some(stored) = &mut position.tables {
-            Arc::make_mut(stored).topic_origins =
-                Arc::new(self.tables.topic_names().origins().clone());
+            Arc::make_mut(stored).topic_origins = origins;
         }
         Ok(StartupFact::PositionAmended(described, position))
     }
@@ -232,10 +208,13 @@ impl RouteStartup for PostgresStartup<'_> {
         telemetry: &ShardTelemetry,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
-        let Self { task, source, target, tables, topic_limits, state, other_tasks, .. } = self;
-        state.lock().described_topics = self.known_topics;
+        let Self { task, source, target, assignment, updates, state, other_tasks, .. } = self;
+        let (mut resolver, mut topics) = self.topics.ok_or_else(step_out_of_order)?;
+        resolver.accept(&mut topics);
+        resolver.settings = target.settings.clone();
+        resolver.startup = None;
         let found = found::read(task, &target.settings, &start.claim.position).await?;
-        let stream = source.stream(task, &start).await?;
+        let stream = source.stream(&start, &topics, assignment).await?;
         let from = start.params.from;
         let incarnation = start.claim.position.incarnation;
         let context = ShardContext {
@@ -243,10 +222,17 @@ impl RouteStartup for PostgresStartup<'_> {
             kill: KillSwitch::new(),
             state,
             size_limit: target.size_limit.clone(),
+            updates,
         };
-        let parts = CdcPipelineBuilder { task, tables, topic_limits, start, context, other_tasks }
-            .build(target, stream, found, lease)
-            .await?;
+        let parts = CdcPipelineBuilder {
+            task,
+            set: Arc::clone(&stream.objects.earlier),
+            start,
+            context,
+            other_tasks,
+        }
+        .build(target, stream, resolver, found, lease)
+        .await?;
         let suffix = match incarnation {
             0 => String::new(),
             times => format!(", incarnation {times} of the source after a rewind"),
@@ -254,9 +240,4 @@ impl RouteStartup for PostgresStartup<'_> {
         telemetry.log.info(format!("streaming from {from}{suffix}"));
         Ok(Box::new(parts))
     }
-}
-
-/// Returns which target topic changes the task tolerates.
-fn policy(task: &PostgresTask) -> PinPolicy {
-    PinPolicy::Keyed(task.target.on_topic_change)
 }

@@ -1,25 +1,24 @@
 //! What the parts of a CDC pipeline share, and what a shard keeps from one pipeline to the next.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidewire_cdc::checks::backfill::periodic::{ChangeCounts, ComparisonAttempt, is_busy};
 use tidewire_cdc::replication::catch_up::StreamReason;
 use tidewire_cdc::replication::topology::CopyTracker;
-use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::signals::SignalQueue;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
-use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::{Fault, TableOid};
+use tidewire_shared::documents::spec::{Limits, PostgresTask};
+use tidewire_shared::{Fault, FaultKind, TableOid};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
+use super::tables::TopicDemand;
 use super::verify::{PeriodicCheck, RepairComparison};
 use crate::leader::LeaderClient;
+use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::delivery::SharedSizeLimit;
-use crate::runtime::exit::RestartReason;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::telemetry::ShardTelemetry;
@@ -37,9 +36,24 @@ pub(crate) struct ShardContext {
     pub(crate) kill: KillSwitch,
     pub(crate) state: CdcState,
     pub(crate) size_limit: SharedSizeLimit,
+    /// The shard's newest assignment. It differs from that of the startup at most in the task's
+    /// requests, `objects` and rate limits.
+    pub(crate) updates: watch::Receiver<Arc<ShardAssignment>>,
 }
 
 impl ShardContext {
+    /// Returns the newest revision of the task's document.
+    pub(super) fn task(&self) -> Result<PostgresTask, Fault> {
+        self.updates.borrow().spec.as_postgres().cloned().ok_or_else(|| {
+            Fault::new(FaultKind::Internal, "assignment", "is not for a PostgreSQL task")
+        })
+    }
+
+    /// Returns the limits in that revision.
+    pub(super) fn limits(&self) -> Limits {
+        self.updates.borrow().spec.as_postgres().map_or_else(Limits::default, |task| task.limits)
+    }
+
     /// Whether the task has a backlog, or a snapshot or a repair that can run.
     pub(super) fn is_busy(&self) -> bool {
         let status = &self.telemetry.status;
@@ -55,19 +69,8 @@ pub(crate) struct CdcState(Arc<Mutex<CdcStateInner>>);
 
 #[derive(Default)]
 pub(super) struct CdcStateInner {
-    /// The topics of tables that the stream has changes for, although the catalog may no longer
-    /// have those tables. Each topic maps to the table that last needed it.
-    pub(super) streamed_topics: BTreeMap<String, TableName>,
-    /// The last table in the stream that caused a restart of the pipeline.
-    last_unresolved: Option<TableName>,
-    /// The topics that outbox rows have needed. A pinned outbox topic counts as needed too, so that
-    /// its loss is reported.
-    pub(super) routed_topics: BTreeSet<String>,
-    /// The target topics as the last startup has described them.
-    pub(super) described_topics: Vec<TopicFacts>,
-    /// The same after a restart that the source has caused. The next startup keeps their settings,
-    /// as the pipeline would have done without the restart.
-    pub(super) reusable_topics: Vec<TopicFacts>,
+    /// It outlives a restart, because a topic can need a new producer.
+    pub(super) demand: TopicDemand,
     /// The running comparison of a repair or check. It outlives a restart, because a large table
     /// can take longer to compare than the time between two restarts.
     pub(super) comparison: Option<RepairComparison>,
@@ -91,58 +94,9 @@ pub(super) struct CdcStateInner {
     log_ends: SharedLogEnds,
 }
 
-impl CdcStateInner {
-    /// Records that a table in the stream needs a startup to resolve its topic. Returns `false` if
-    /// the last startup was for the same table and topic, and so did not help.
-    fn note_unresolved(&mut self, table: &TableName, topic: &str) -> bool {
-        let is_new_topic = self.streamed_topics.insert(topic.to_owned(), table.clone()).is_none();
-        let last = self.last_unresolved.replace(table.clone());
-        is_new_topic || last.as_ref() != Some(table)
-    }
-
-    /// Returns the topics that the stream needs. They are chosen again, because one of the resolved
-    /// `tables` may have taken a topic meanwhile.
-    pub(super) fn reserve_streamed_topics(
-        &mut self,
-        tables: &mut TaskTables,
-    ) -> Result<BTreeSet<String>, Fault> {
-        let mut reserved = BTreeMap::new();
-        for table in self.streamed_topics.values() {
-            // The rows of an outbox table choose their own topics, so it is listed without one.
-            reserved.insert(tables.reserve_topic(table)?.unwrap_or_default(), table.clone());
-        }
-        self.streamed_topics = reserved;
-        Ok(self.streamed_topics.keys().cloned().collect())
-    }
-}
-
 impl CdcState {
     pub(crate) fn new(log_ends: SharedLogEnds) -> Self {
         Self(Arc::new(Mutex::new(CdcStateInner { log_ends, ..CdcStateInner::default() })))
-    }
-
-    /// Notes the topic that the next startup has to resolve, if `reason` has one, and the topics
-    /// that it need not describe again. Returns the reason's error if an earlier restart for that
-    /// topic has not helped.
-    pub(crate) fn prepare_restart(&self, reason: &RestartReason) -> Result<(), Fault> {
-        let mut state = self.lock();
-        let repeated = match reason {
-            RestartReason::StreamedTable { table, topic, fault } => {
-                let may_help = state.note_unresolved(table, topic);
-                (!may_help).then_some(fault)
-            }
-            RestartReason::OutboxTopic { topic, fault } => {
-                let is_new_topic = state.routed_topics.insert(topic.clone());
-                (!is_new_topic).then_some(fault)
-            }
-            RestartReason::Tables(..) | RestartReason::JoinedTable => None,
-            _ => return Ok(()),
-        };
-        if let Some(fault) = repeated {
-            return Err(Fault::clone(fault));
-        }
-        state.reusable_topics = std::mem::take(&mut state.described_topics);
-        Ok(())
     }
 
     pub(super) fn log_ends(&self) -> SharedLogEnds {

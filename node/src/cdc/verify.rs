@@ -43,6 +43,7 @@ use tidewire_cdc::checks::backfill::ComparisonMode;
 use tidewire_cdc::checks::backfill::periodic::{GROUP_ROWS_MAX, GROUP_TOPICS_MAX};
 use tidewire_cdc::checks::verify::{Caveat, KeyFilter, format_obstacle};
 use tidewire_cdc::stream::decode::encoding_state;
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::objects::{TopicNames, may_write_to};
 use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_cdc::values::facts::ChildTable;
@@ -83,10 +84,11 @@ pub(crate) fn start(
         let slot = SourceNames::new(&task, &shard).slot;
         let Primary { source, mut sql, .. } = Primary::of_stream(&source, &slot).await?;
         let mut objects = SourceObjects::new(&task, &shard);
-        objects.set_topic_names(TopicNames::reported(&order.table_topics));
+        objects.topic_names = TopicNames::reported(&order.table_topics);
         let verdicts = VerdictWriter::of(&shard, id);
         let state = verdicts.as_ref().map(VerdictWriter::tables);
-        objects.table_state.clone_from(&state);
+        objects.reviews_restrictions = state.is_some();
+        objects.stored.clone_from(&state);
         objects.resolve(&mut sql).await?;
 
         let request = order.request.take().unwrap_or_default();
@@ -101,7 +103,7 @@ pub(crate) fn start(
             request,
             source,
             sql,
-            objects: Arc::new(objects),
+            set: Arc::new(objects.table_set()),
             encoding: Arc::new(TablePositions { money_scale, ..Arc::unwrap_or_clone(encoding) }),
             mode: ComparisonMode::Verify,
             keys: RefCell::default(),
@@ -128,7 +130,7 @@ struct TableVerification<'a> {
     source: SourceConnector,
     /// The SQL connection. It is reopened if the server closes it while a topic is read.
     sql: Option<Sql>,
-    objects: Arc<SourceObjects>,
+    set: Arc<TableSet>,
     /// The state with which rows are encoded. A verification uses the database's decimal places of
     /// `money`, and so reports a difference if the task delivers another number of places.
     encoding: Arc<TablePositions>,
@@ -222,7 +224,7 @@ impl TableVerification<'_> {
 
     /// Returns the requested tables by topic.
     fn select(&self) -> Result<TablesByTopic, Fault> {
-        let tables = self.objects.tables();
+        let tables = &self.set.rules;
         let requested = &self.request.tables;
         let task_tables: HashSet<_> = tables.names().map(ToString::to_string).collect();
         if let Some(name) = requested.iter().find(|name| !task_tables.contains(*name)) {
@@ -230,13 +232,7 @@ impl TableVerification<'_> {
             return Err(Fault::new(FaultKind::Configuration, object, "was dropped or renamed")
                 .remedy(Remedy::run("list the task's tables", "tidewire task get <task>")));
         }
-        let oids: HashMap<_, _> = self
-            .objects
-            .publications
-            .published()
-            .into_iter()
-            .map(|(oid, name)| (name, oid))
-            .collect();
+        let oids: HashMap<_, _> = self.set.names.iter().map(|(oid, name)| (name, *oid)).collect();
         let mut output_names = HashMap::<_, Vec<_>>::new();
         for (_, rule) in tables.iter() {
             output_names.entry(rule.topic).or_default().push(rule.out_name());
@@ -268,7 +264,7 @@ impl TableVerification<'_> {
     ) -> VerifiedTable {
         let later = Remedy::run("check that the table is streaming", "tidewire task get <task>")
             .then("verify again");
-        let topic = self.objects.tables().topic_of(rule).unwrap_or_default();
+        let topic = self.set.rules.topic_of(rule).unwrap_or_default();
         // `in_topic` includes this table, so a second match is another table with the same name.
         let out_name = rule.out_name();
         let has_namesake = in_topic.iter().filter(|name| **name == out_name).count() > 1;
@@ -323,7 +319,7 @@ impl TableVerification<'_> {
         let requested = &self.request.tables;
         let is_compared = |child: &ChildTable| {
             child.logged
-                && self.objects.tables().rule(&child.name).is_some()
+                && self.set.rules.rule(&child.name).is_some()
                 && (requested.is_empty() || requested.contains(&child.name.to_string()))
         };
         let names: Vec<_> = topics.values().flatten().map(|table| table.name.clone()).collect();

@@ -7,6 +7,7 @@ pub(crate) mod reposition;
 pub(crate) mod wal;
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use tidewire_cdc::checks::precheck::{
     CdcSuccessor, SourceInput, TargetInput, check_schema_registry, check_source, check_target,
@@ -91,12 +92,16 @@ pub(crate) async fn precheck(
     let running = positions_in.map(|_| previous.unwrap_or(spec));
 
     // Without a listing, the other items still run, because they may explain its failure.
-    let listing = list_tables(cluster, spec, shard, running).await;
+    let (listing, waiting) = match list_tables(cluster, spec, shard, running).await {
+        Ok((listed, waiting)) => (Ok(listed), waiting),
+        Err(fault) => (Err(fault), Vec::new()),
+    };
     let listed = listing.as_deref().unwrap_or_default();
     let mut tables = match objects::resolve(&spec.objects, &spec.source.database, listed) {
         Ok(tables) => tables,
         Err(error) => return Ok((vec![unresolved_tables(error)], ClusterIds::default())),
     };
+    tables.retain(|table| !waiting.contains(&table.name));
     let undecided = assign_topics(spec, running, &mut tables);
 
     let table_names: Vec<TableName> = tables.iter().map(|table| table.name.clone()).collect();
@@ -204,38 +209,43 @@ fn assign_topics(
 /// Lists the tables that the task's patterns could match.
 ///
 /// Omits the tables that wait under the `running` spec, so that they do not prevent a resume or an
-/// unrelated change.
+/// unrelated change. Also returns those of them that it lists by name.
 async fn list_tables(
     cluster: &ClusterId,
     spec: &PostgresTask,
     shard: &ShardId,
     running: Option<&PostgresTask>,
-) -> Result<Vec<ListedTable>, Fault> {
-    if !objects::has_patterns(&spec.objects) {
-        return Ok(Vec::new());
+) -> Result<(Vec<ListedTable>, Vec<TableName>), Fault> {
+    let has_patterns = objects::has_patterns(&spec.objects);
+    if !has_patterns && running.is_none() {
+        return Ok((Vec::new(), Vec::new()));
     }
     let mut sql = source(cluster, spec, shard)?.connect().await?;
-    let mut listed = TableSelection::new(spec, Some(shard)).list(&mut sql).await?;
-    let Some(running) = running else { return Ok(listed) };
+    let mut listed = Vec::new();
+    if has_patterns {
+        listed = TableSelection::new(spec, Some(shard)).list(&mut sql).await?;
+    }
+    let Some(running) = running else { return Ok((listed, Vec::new())) };
 
-    let waiting = match waiting_tables(&mut sql, running, shard).await {
+    let (matched, named) = match waiting_tables(&mut sql, running, shard).await {
         Ok(waiting) => waiting,
         // The update may be what fixes the running spec. No table is then exempt from the checks.
-        Err(fault) if fault.retry_class() == RetryClass::Permanent => return Ok(listed),
+        Err(fault) if fault.retry_class() == RetryClass::Permanent => Default::default(),
         Err(fault) => return Err(fault),
     };
     listed.retain(|table| {
-        !table.ancestors.iter().chain([&table.oid]).any(|oid| waiting.contains(oid))
+        !table.ancestors.iter().chain([&table.oid]).any(|oid| matched.contains(oid))
     });
-    Ok(listed)
+    Ok((listed, named))
 }
 
-/// Returns the tables that a startup with the `running` spec would defer.
+/// Returns the tables that wait under the `running` spec: the OIDs of those that its patterns
+/// match, and the names of those that it lists and has delivered before.
 async fn waiting_tables(
     sql: &mut Sql,
     running: &PostgresTask,
     shard: &ShardId,
-) -> Result<Vec<TableOid>, Fault> {
+) -> Result<(Vec<TableOid>, Vec<TableName>), Fault> {
     // The salts have no part in that, and this node may be unable to read those of the old spec.
     let mut running = running.clone();
     let masks = running.objects.iter_mut().flat_map(|rule| &mut rule.masks);
@@ -244,8 +254,16 @@ async fn waiting_tables(
     }
 
     let mut objects = SourceObjects::new(&running, shard);
-    objects.resolve(sql).await?;
-    objects.would_defer(sql).await
+    objects.stored = Some(Arc::default());
+    objects.read(sql).await?;
+    objects.defer_blocked_tables(sql).await?;
+
+    let waits = objects.plan.waits.iter();
+    let (named, matched): (Vec<_>, Vec<_>) =
+        waits.partition(|table| objects.tables().names_explicitly(&table.name));
+    let mut named = named.into_iter().map(|table| table.name.clone()).collect();
+    objects.publications.retain_recorded(sql, &mut named).await?;
+    Ok((matched.iter().map(|table| table.oid).collect(), named))
 }
 
 /// Lists the topics of a task's target.

@@ -2,14 +2,10 @@
 
 use std::fmt;
 
-use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, RetryClass};
 
 /// The result of one step of a part. `Ok(Some(_))` ends the pipeline.
 pub(crate) type PartResult = Result<Option<PipelineExit>, Fault>;
-
-/// The most tables that the description of a restart names.
-const MAX_NAMED_TABLES: usize = 5;
 
 /// The one value with which a pipeline ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,25 +29,14 @@ impl PipelineExit {
     }
 }
 
-/// Why a pipeline needs a new startup. Only a startup resolves topics, alters publications and
-/// creates producers.
+/// Why a pipeline needs a new startup. Only a startup opens the source's stream and creates the
+/// producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RestartReason {
-    /// The stream has changes of a table whose topic is not resolved.
-    StreamedTable {
-        table: TableName,
-        topic: String,
-        /// The error to report if a restart has not helped.
-        fault: Box<Fault>,
-    },
-    /// A row of an outbox table names a topic that is not resolved.
-    OutboxTopic {
-        topic: String,
-        /// The error to report if a restart has not helped.
-        fault: Box<Fault>,
-    },
-    /// The source's catalog has changed for these tables or topics.
-    Tables(TableChange, Vec<String>),
+    /// The replication connection has to name another publication.
+    NewPublication,
+    /// A new topic does not accept the batches of the producer.
+    SmallerBatches,
     /// The server sends all changes of a table that has joined only on a new connection.
     JoinedTable,
     /// Reading the backlog by SQL has failed.
@@ -68,47 +53,11 @@ pub(crate) enum RestartReason {
     TruncatedTarget,
 }
 
-/// What has happened to the tables of [`RestartReason::Tables`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TableChange {
-    Attached,
-    Leaving,
-    OutdatedEntry,
-    TopicCreated,
-    Matched,
-    Publishable,
-    Renamed,
-    ChangelogPossible,
-}
-
-impl fmt::Display for TableChange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Attached => "tables were attached as partitions of another table",
-            Self::Leaving => "tables have to leave the publication",
-            Self::OutdatedEntry => "the publication entries of some tables need updating",
-            Self::TopicCreated => "the topics of waiting tables exist",
-            Self::Matched => "new tables match the task",
-            Self::Publishable => "waiting tables can be published",
-            Self::Renamed => "replicated tables were renamed",
-            Self::ChangelogPossible => "tables can now have a changelog",
-        })
-    }
-}
-
 impl fmt::Display for RestartReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::StreamedTable { table, .. } => {
-                write!(f, "the stream has changes of the new table {table}")
-            }
-            // The name of the topic is a value of the row, and so must not be logged.
-            Self::OutboxTopic { .. } => f.write_str("an outbox row names a new topic"),
-            Self::Tables(change, names) => {
-                let (named, others) = names.split_at(names.len().min(MAX_NAMED_TABLES));
-                write!(f, "{change}: {}", named.join(", "))?;
-                if others.is_empty() { Ok(()) } else { write!(f, " and {} more", others.len()) }
-            }
+            Self::NewPublication => f.write_str("a new publication needs a new connection"),
+            Self::SmallerBatches => f.write_str("a new topic needs a new producer"),
             Self::JoinedTable => f.write_str("a new table needs a new replication connection"),
             Self::FailedCatchUp => f.write_str("the backlog could not be read by SQL"),
             Self::TargetTopics => f.write_str("a target topic was deleted or has changed"),
@@ -117,20 +66,5 @@ impl fmt::Display for RestartReason {
             Self::LargeRecord => f.write_str("a large record needs a new producer"),
             Self::TruncatedTarget => f.write_str("a target partition ends before its last copy"),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reason_names_the_first_tables_and_counts_the_others() {
-        let reason = |count: u32| {
-            let names = (1..=count).map(|number| format!("t{number}"));
-            RestartReason::Tables(TableChange::Matched, names.collect()).to_string()
-        };
-        assert_eq!(reason(2), "new tables match the task: t1, t2");
-        assert_eq!(reason(7), "new tables match the task: t1, t2, t3, t4, t5 and 2 more");
     }
 }

@@ -66,6 +66,15 @@ impl Sink {
         }
     }
 
+    /// Sets the globs with which later positions describe the topics that the shard may come to use.
+    pub(crate) fn set_topic_patterns(&mut self, patterns: Vec<String>) {
+        if let Self::Fenced(sink) = self
+            && let Some(source) = &mut sink.positions.provenance.source
+        {
+            source.topic_patterns = patterns;
+        }
+    }
+
     /// Begins the group of records that the next [`Sink::commit`] makes durable.
     pub(crate) fn begin(&mut self) -> Result<(), Fault> {
         match self {

@@ -273,10 +273,7 @@ impl ShardSupervisor {
                 AttemptOutcome::Outdated
             }
             PipelineExit::Stopped => AttemptOutcome::Stopped,
-            PipelineExit::Restart(reason) => match self.state.cdc.prepare_restart(&reason) {
-                Ok(()) => AttemptOutcome::Restart(reason),
-                Err(fault) => AttemptOutcome::Failed { fault, made_progress },
-            },
+            PipelineExit::Restart(reason) => AttemptOutcome::Restart(reason),
             // The next startup asks the coordinators whether this node still owns the shard.
             PipelineExit::Failed(fault) => AttemptOutcome::Failed { fault, made_progress },
         }

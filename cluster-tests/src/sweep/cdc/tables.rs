@@ -51,6 +51,70 @@ pub(super) fn join_with_a_large_row(run: &Run<'_>) -> Result<()> {
     fixture.finish()
 }
 
+/// Starts a task with a topic for each table of a one-letter name. `schema` runs before that.
+fn with_topic_per_table<'a>(run: &'a Run<'a>, schema: &str, lines: &str) -> Result<Fixture<'a>> {
+    let mut fixture = Fixture::new(run)?;
+    fixture.client.batch_execute(schema)?;
+    let objects =
+        format!("objects.0: {{tables: ['public.?'], topic: '{}.public.{{table}}'}}", run.name);
+    let document = fixture.document(&format!("{objects}\nsnapshot.mode: initial\n{lines}"))?;
+    run.repeat(|| run.start(&document))?;
+    run.repeat(|| run.catch_up())?;
+    Ok(fixture)
+}
+
+/// Sweeps `ddl`, after which the table `t` exists and has one row.
+fn become_t(mut fixture: Fixture<'_>, mut ddl: &str) -> Result<()> {
+    fixture.expected.push("r0".to_owned());
+    fixture.run.step(|| {
+        fixture.client.batch_execute(std::mem::take(&mut ddl))?;
+        let has_topic = || -> Result<bool> {
+            let status = fixture.run.lane.cluster.task(fixture.run.name)?;
+            Ok(items(&status["tables"]).any(|table| table["topic"] == *fixture.topic))
+        };
+        wait::within(DELIVERY_TIMEOUT, "the table has joined", has_topic)
+            .map_err(|error| anyhow::Error::from(NoAnswer(error.to_string())))?;
+        fixture.wait_for_changes()
+    })?;
+    fixture.finish()
+}
+
+pub(super) fn join_while_streaming(run: &Run<'_>) -> Result<()> {
+    let fixture = with_topic_per_table(run, "ALTER TABLE t RENAME TO u", "")?;
+    become_t(fixture, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (0)")
+}
+
+pub(super) fn rename_while_streaming(run: &Run<'_>) -> Result<()> {
+    let schema = "ALTER TABLE t RENAME TO u; INSERT INTO u VALUES (0)";
+    become_t(with_topic_per_table(run, schema, "")?, "ALTER TABLE u RENAME TO t")
+}
+
+/// An edit excludes `u`. All tables share the topic of `t`, which would thus show its rows.
+pub(super) fn departure_while_streaming(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    fixture.client.batch_execute("CREATE TABLE u (id int PRIMARY KEY)")?;
+    let all = fixture.document("objects.0.tables: ['public.?']")?;
+    run.repeat(|| run.start(&all))?;
+    let edited = all.with("objects.0.exclude: [public.u]");
+    run.step(|| run.start(&edited))?;
+    fixture.client.batch_execute("INSERT INTO u VALUES (-1)")?;
+    fixture.finish()
+}
+
+pub(super) fn swap_of_a_listed_table(run: &Run<'_>) -> Result<()> {
+    let lines = "objects.0.tables: [public.t, public.v]\nsnapshot.onDrift: repair";
+    let schema = "CREATE TABLE v (id int PRIMARY KEY); INSERT INTO t VALUES (-1)";
+    let mut fixture = with_topic_per_table(run, schema, lines)?;
+    fixture.expected.extend(["r-1", "r0", "d-1"].map(str::to_owned));
+    let mut ddl = "CREATE TABLE u_new (LIKE t INCLUDING ALL); INSERT INTO u_new VALUES (0);
+                   ALTER TABLE t RENAME TO u; ALTER TABLE u_new RENAME TO t";
+    run.step(|| {
+        fixture.client.batch_execute(std::mem::take(&mut ddl))?;
+        fixture.wait_for_changes()
+    })?;
+    fixture.finish()
+}
+
 pub(super) fn rename_of_an_excluded_table(run: &Run<'_>) -> Result<()> {
     hold_back(run, "ALTER TABLE u RENAME TO v", "ALTER TABLE v RENAME TO u")
 }

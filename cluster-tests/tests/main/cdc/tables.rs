@@ -9,6 +9,7 @@ mod drift;
 mod filters;
 mod generated_columns;
 mod hypertables;
+mod live_changes;
 mod objects;
 mod partitioned;
 mod polardb;

@@ -11,7 +11,6 @@ const POSTGRES_JOBS: &[&str] = &[
     "source_wal",
     "source_tables",
     "source_catalog",
-    "missing_topics",
     "source_hosts",
     "slot_copies",
     "heartbeat",

@@ -79,9 +79,9 @@ fn log_line_of_a_shard_has_its_task_and_shard() -> Result<()> {
     machine.catch_up("json-spans");
 
     task.sql("CREATE TABLE u (id int PRIMARY KEY)");
-    until("the pipeline restarts", || machine.log().contains("new tables match the task"));
+    until("the table is published", || machine.log().contains("adding tables to the publication"));
     let log = machine.log();
-    let line = log.lines().find(|line| line.contains("new tables match the task")).unwrap();
+    let line = log.lines().find(|line| line.contains("adding tables to the publication")).unwrap();
     let shard = &serde_json::from_str::<Value>(line)?["spans"][0];
     assert!(shard["task"] == "json-spans" && shard["shard"].is_string(), "{line}");
     Ok(())

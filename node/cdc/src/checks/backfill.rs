@@ -42,8 +42,6 @@ pub use self::steps::{
 };
 pub use self::withholding::withholding_events;
 use crate::stream::decode::Charset;
-use crate::stream::snapshot::TaskTable;
-use crate::tables::table_rules::TaskTables;
 
 /// How often a condition at the source is checked while a table waits for it.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,15 +52,11 @@ pub const WRITER_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a task without snapshots checks whether a repair is due.
 pub const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The settings of a backfill, which do not change while its pipeline runs.
+/// The settings of a backfill, which do not change while it runs.
 #[derive(Clone, Copy, Debug)]
 pub struct BackfillSettings<'a> {
     /// The task's document.
     pub task: &'a PostgresTask,
-    /// The rule of each table.
-    pub rules: &'a TaskTables,
-    /// The tables that were published at startup.
-    pub tables: &'a [TaskTable],
     /// The rates at which rows are read.
     pub limits: Limits,
     /// The encoding of the stream's text; `None` for UTF-8.
@@ -73,7 +67,7 @@ pub struct BackfillSettings<'a> {
     pub has_small_inputs: bool,
 }
 
-/// Runs the snapshots, repairs and value lookups of one pipeline, and never returns. Snapshots go
+/// Runs the snapshots, repairs and value lookups of a task, and never returns. Snapshots go
 /// before repairs, unless a repair withholds changes. Rows that were delivered without a TOAST
 /// value are read in between. An error postpones only the table that had the error.
 pub async fn run<S: BackfillSteps>(settings: BackfillSettings<'_>, steps: S) {

@@ -45,6 +45,12 @@ impl SessionOwner {
         self.epoch_of(application).is_some_and(|epoch| Epoch(0) < epoch && epoch < self.epoch)
     }
 
+    /// Whether a session with this `application_name` belongs to a later owner of the shard.
+    #[must_use]
+    pub fn precedes(&self, application: &str) -> bool {
+        self.epoch_of(application).is_some_and(|epoch| epoch > self.epoch)
+    }
+
     /// Classifies the session that holds `slot`. Call this only after the owner's claim is
     /// committed.
     #[must_use]

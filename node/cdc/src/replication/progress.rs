@@ -74,7 +74,7 @@ pub struct CdcProgress {
     serial: u64,
     /// The pins, unless `sealed` has them.
     topics: Vec<TopicPin>,
-    /// State of the publications when the source was verified.
+    /// State of the publications when they were last verified.
     publications: Arc<Vec<PublicationMark>>,
     /// State of the tables after the accepted output.
     tables: Option<Arc<TablePositions>>,
@@ -140,6 +140,21 @@ impl CdcProgress {
     pub fn with_publications(mut self, publications: Arc<Vec<PublicationMark>>) -> Self {
         self.publications = publications;
         self
+    }
+
+    /// Like [`Self::with_publications`], while the stream runs.
+    pub fn set_publications(&mut self, publications: Arc<Vec<PublicationMark>>) {
+        if self.publications != publications {
+            self.publications = publications;
+        }
+    }
+
+    /// Adds or replaces the pin of a topic in the next position record. No record may be sealed.
+    pub fn set_pin(&mut self, pin: TopicPin) {
+        match self.topics.binary_search_by(|other| other.name.cmp(&pin.name)) {
+            Ok(index) => self.topics[index] = pin,
+            Err(index) => self.topics.insert(index, pin),
+        }
     }
 
     /// Sets the state of the tables for the next position record. A new state makes that record due

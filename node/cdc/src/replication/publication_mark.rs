@@ -41,8 +41,8 @@ pub struct PublicationSnapshot {
 pub struct RelevantTable {
     /// Qualified table name.
     pub name: String,
-    /// Whether the task names the table explicitly rather than by pattern.
-    pub named: bool,
+    /// Whether the task stops if another table replaces this one.
+    pub is_essential: bool,
 }
 
 /// Hashes a name for storage in a mark.
@@ -112,9 +112,13 @@ impl MarkComparison<'_> {
         self.now.own_xids.contains(&xmin)
     }
 
-    /// Returns the name of a table if the task names it explicitly.
-    fn named_table(&self, oid: u32) -> Option<&str> {
-        self.now.tables.get(&oid).filter(|table| table.named).map(|table| table.name.as_str())
+    /// Returns the name of a table if it is essential.
+    fn essential_table(&self, oid: u32) -> Option<&str> {
+        self.now
+            .tables
+            .get(&oid)
+            .filter(|table| table.is_essential)
+            .map(|table| table.name.as_str())
     }
 
     /// Returns the changes of catalog rows that may have left a table unpublished for a while,
@@ -128,7 +132,7 @@ impl MarkComparison<'_> {
         let schemas = Rows { before: &before.schemas, now: &now.schemas };
         let foreign = |row: &CatalogRow| !self.is_own_xid(row.xmin);
         let memberships = Rows { before: &before.places, now: &now.places };
-        let recreated = tables.recreated(&foreign, &|oid| self.named_table(*oid), &|oid| {
+        let recreated = tables.recreated(&foreign, &|oid| self.essential_table(*oid), &|oid| {
             self.now.tables.contains_key(oid)
         });
         let mut changes = vec![

@@ -39,6 +39,8 @@ pub struct PublishTable {
     pub oid: TableOid,
     /// Whether the task names the table explicitly rather than by pattern.
     pub named: bool,
+    /// See [`TaskTables::is_essential`].
+    pub is_essential: bool,
     /// Column list, or `None` for all columns.
     pub columns: Option<Vec<String>>,
     /// Row filter as SQL, or `None` for all rows.
@@ -150,6 +152,7 @@ impl PublicationPlans {
                 name: name.clone(),
                 oid: oids.get(name).copied().unwrap_or(TableOid::INVALID),
                 named: tables.names_explicitly(name),
+                is_essential: tables.is_essential(name),
                 columns: None,
                 row_filter: None,
             };
@@ -185,6 +188,7 @@ impl PublicationPlans {
                 name: name.clone(),
                 oid: TableOid::INVALID,
                 named: tables.names_explicitly(name),
+                is_essential: tables.is_essential(name),
                 columns: None,
                 row_filter: None,
             });
@@ -411,13 +415,12 @@ fn absent<'a>(
     )
 }
 
-/// Computes the changes that bring the `actual` publication in line with `plan`. Tables whose OIDs
-/// are in `dropped` are skipped: a dropped table can have no new changes, and the changes from
-/// before the drop are already in the WAL.
+/// Computes the changes that bring the `actual` publication in line with `plan`. A table that does
+/// not exist is skipped. `dropped` has those of [`missing_table_oids`] that no table has any more.
 ///
 /// # Errors
-/// `SourceState` if another client removed a table or an explicitly named table was replaced, both
-/// of which lose changes, or if a named table was renamed, which loses nothing.
+/// `SourceState` if another client removed a table or an essential table was replaced, both of
+/// which lose changes, or if an essential table was renamed, which loses nothing.
 pub fn align(
     plan: &PublicationPlan,
     actual: &PublicationFacts,
@@ -449,8 +452,11 @@ pub fn align(
         let line = with_oid.find(|line| line.oid != TableOid::INVALID || line.name == name);
 
         // The line of the table that had this name when the task published it.
-        let before =
-            if table.named && !published { previous_table(plan, &lines, &name) } else { None };
+        let before = if table.is_essential && !published {
+            previous_table(plan, &lines, &name)
+        } else {
+            None
+        };
 
         if !published
             && let Some(before) = before
@@ -460,7 +466,7 @@ pub fn align(
         }
         if !published
             && table.oid == TableOid::INVALID
-            && before.is_some_and(|before| dropped.contains(&before.oid))
+            && before.is_none_or(|before| dropped.contains(&before.oid))
         {
             continue;
         }

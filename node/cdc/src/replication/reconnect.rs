@@ -277,8 +277,11 @@ impl PublicationPlan {
     /// Returns a table that is published with fewer rows or columns than planned, if any.
     #[must_use]
     pub fn narrowed_in(&self, actual: &[PublishedTable]) -> Option<&TableName> {
+        let filtered =
+            actual.iter().filter(|table| table.row_filter.is_some() || table.columns.is_some());
+        let filtered: Vec<_> = filtered.collect();
         let narrowed = self.tables.iter().find(|planned| {
-            let published = actual.iter().find(|published| published.name == planned.name);
+            let published = filtered.iter().find(|published| published.name == planned.name);
             published.is_some_and(|published| is_narrower(planned, published))
         });
         narrowed.map(|table| &table.name)

@@ -8,6 +8,7 @@ use tidewire_shared::positions::position::InTransaction;
 use tidewire_shared::{Lsn, TableOid, TablePositions};
 
 use super::catalog::SchemaChange;
+use super::table_set::TableSet;
 use crate::tables::relation::Relation;
 use crate::values::change::{
     ChangeOperation, ColumnKind, ColumnValue, ImageColumn, OldRow, RecordAddress, SourceChange,
@@ -37,6 +38,8 @@ pub struct ChangeBatch {
     pub end: BatchEnd,
     /// The state of the tables at `end`, if the batch changed that state.
     pub tables: Option<Arc<TablePositions>>,
+    /// The table set at `end`, if that took effect within the batch.
+    pub set: Option<Arc<TableSet>>,
     /// The `schemaChanges` records for the table layouts that this batch is the first to use.
     pub schema_changes: Vec<SchemaChange>,
 }
@@ -117,6 +120,7 @@ impl ChangeBatch {
         self.warned_tables.clear();
         self.end = BatchEnd::default();
         self.tables = None;
+        self.set = None;
         self.schema_changes.clear();
     }
 

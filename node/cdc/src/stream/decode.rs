@@ -20,7 +20,7 @@ mod selection;
 pub use charset::Charset;
 pub use decoder::{
     ChangeDecoder, DecoderNeed, FeedOutcome, TableLookup, TruncateOutcome, TruncatedTable,
-    UnresolvedTopic,
+    UnresolvedTable,
 };
 pub use error::DecodeError;
 pub use lookahead::{Lookahead, LookupShortfall, ValueRequest};

@@ -27,17 +27,17 @@ mod status;
 mod tail;
 mod tuple;
 
-pub use changelogs::Changelogs;
 pub use chunk::{
     Chunk, ChunkKind, ChunkLimits, ChunkRows, RepairKey, StaleRow, TableShape, scan_key,
 };
-pub use gaps::AcceptedGaps;
 pub use merger::{AttemptProgress, ChunkReply, KeyInterval, OrderRequest};
 pub use neighbours::NeighbourKeys;
 pub use page_order::PageOrder;
 pub use roster::{TableRoster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{AutomaticRepairs, StatusBoard, UnpublishedTable};
 
+pub(crate) use changelogs::Changelogs;
+pub(crate) use gaps::AcceptedGaps;
 pub(crate) use layout::{SentColumns, layout_hash};
 pub(crate) use merger::{ChunkMerger, RepairRecord};
 pub(crate) use rounds::RepairRounds;

@@ -10,6 +10,7 @@ mod changelog;
 mod events;
 mod merging;
 mod partial_rows;
+mod table_set;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +18,12 @@ use std::sync::Arc;
 use tidewire_shared::{TableOid, TablePositions};
 
 pub(crate) use self::changelog::ChangeAdmission;
+pub use self::table_set::TablesInForce;
 use crate::stream::catalog::{CatalogObservation, CatalogTracker};
 use crate::stream::snapshot::{AttemptProgress, Chunk, ChunkMerger, NeighbourKeys, RepairRounds};
+use crate::stream::table_set::TableSet;
 use crate::tables::changelog::WithheldKeys;
-use crate::tables::table_state::{RestrictionChange, TableEvent, TableStates};
+use crate::tables::table_state::{Comparer, TableEvent, TableStates};
 use crate::values::visibility::Visibility;
 
 /// A message from a backfill or a monitor. The messages of each sender must arrive in order.
@@ -44,9 +47,9 @@ pub enum TrackerMessage {
     Tables(Vec<(TableOid, TableEvent<'static>)>),
     /// A comparison of the catalog with the source.
     Observed(Box<CatalogObservation>),
-    /// What a listing of the source shows about the restricted tables. Unlike an observation, it
-    /// does not wait for the stream.
-    Restricted(Vec<RestrictionChange>),
+    /// A message of the backfill that began after this many [`TablesInForce::interruptions`]. It is
+    /// ignored if there has been another since.
+    OfBackfill(u64, Box<Self>),
     /// This table's partial rows cannot be read by their keys.
     PartialRowsUnreadable(TableOid),
     /// Replaces the keys that decide which deletes a repair may write.
@@ -61,6 +64,8 @@ pub enum TrackerMessage {
 pub struct TrackerView {
     /// The state of the tables, which may not be durable yet.
     pub tables: Arc<TablePositions>,
+    /// The tables that the stream delivers.
+    pub in_force: TablesInForce,
     /// What has become of the chunks.
     pub chunks: AttemptProgress,
     /// The keys that the next round of a table's repair must write, whether or not they differ.
@@ -71,10 +76,20 @@ pub struct TrackerView {
     pub has_observation: bool,
 }
 
+impl TrackerView {
+    /// Whether the catalog has been compared with the source since the stream began, and since
+    /// `table` joined or was altered.
+    #[must_use]
+    pub fn is_observed(&self, table: TableOid) -> bool {
+        self.observations > 0 && self.in_force.is_observed(table)
+    }
+}
+
 /// The state of the tables on one replication connection.
 #[derive(Debug, Default)]
 pub struct TableTracker {
     states: TableStates,
+    in_force: TablesInForce,
     /// The state that the last batch carried.
     reported: Arc<TablePositions>,
     observations: CatalogTracker,
@@ -88,8 +103,9 @@ pub struct TableTracker {
 impl TableTracker {
     /// Starts from the state at the beginning of the stream.
     #[must_use]
-    pub fn new(tables: Arc<TablePositions>) -> Self {
+    pub fn new(set: Arc<TableSet>, tables: Arc<TablePositions>) -> Self {
         Self {
+            in_force: TablesInForce::new(set),
             has_changelogs: tables.catalog.values().any(|entry| entry.changelog.is_some()),
             reported: Arc::clone(&tables),
             states: TableStates::new(tables),
@@ -102,6 +118,7 @@ impl TableTracker {
     pub fn view(&self) -> TrackerView {
         TrackerView {
             tables: Arc::clone(self.states.stored()),
+            in_force: self.in_force.clone(),
             chunks: self.merger.progress(),
             listed_keys: self.rounds.listed_keys(),
             observations: self.observations.applied(),
@@ -122,7 +139,11 @@ impl TableTracker {
                 events.into_iter().for_each(|(table, event)| self.apply(table, event));
             }
             TrackerMessage::Observed(observation) => self.observe_catalog(*observation),
-            TrackerMessage::Restricted(changes) => self.change_restrictions(&changes),
+            TrackerMessage::OfBackfill(interruptions, message) => {
+                if interruptions == self.in_force.interruptions {
+                    self.handle(*message);
+                }
+            }
             TrackerMessage::PartialRowsUnreadable(table) => self.give_up_partial_rows(table),
             TrackerMessage::Neighbours(keys) => self.neighbour_keys = *keys,
             TrackerMessage::RoundWritten(table) => self.rounds.end(&mut self.states, table),
@@ -133,6 +154,12 @@ impl TableTracker {
     pub(crate) fn apply(&mut self, table: TableOid, event: TableEvent<'_>) {
         use TableEvent::{Dropped, Forgotten, RepairEnded, ScanDiscarded, SnapshotFinished};
         match event {
+            // The comparison may have been prepared under the table's former rule.
+            TableEvent::ComparisonBegun(Comparer::Schedule, _)
+                if !self.in_force.is_observed(table) =>
+            {
+                return;
+            }
             TableEvent::RepairBegun { .. } => self.rounds.begin(&self.states, table),
             Forgotten | RepairEnded(_) | TableEvent::WithholdingAbandoned(_) => {
                 self.rounds.discard(table)

@@ -216,6 +216,8 @@ pub struct TaskTables {
     topic_names: Arc<TopicNames>,
     format: Arc<Format>,
     omits_generated: bool,
+    /// The listed tables that a repair can deliver again.
+    repairable: Arc<BTreeSet<TableName>>,
 }
 
 /// The result of matching a table in the stream against a task's rules.
@@ -225,7 +227,7 @@ pub enum TableMatch {
     Included(Arc<TableRule>),
     /// The table is not replicated.
     Excluded,
-    /// The table maps to a topic that the task did not resolve at startup.
+    /// The table maps to a topic that the task has not looked for yet.
     NewTopic(String),
     /// The table maps to a topic that does not exist.
     MissingTopic(String),
@@ -250,19 +252,22 @@ impl TaskTables {
         database: &str,
         listed: &[ListedTable],
     ) -> Result<Self, Fault> {
-        Self::resolve_after(TopicNames::default(), rules, database, listed)
+        Self::resolve_after(TopicNames::default(), &[], rules.into(), database, listed)
     }
 
-    /// Like [`Self::resolve`], for a task that has already given out `topic_names`.
+    /// Like [`Self::resolve`], for a task that has already given out `topic_names`. The topics
+    /// `in_use` keep their indexes.
     ///
     /// # Errors
     /// See [`Self::resolve`].
     pub fn resolve_after(
         mut topic_names: TopicNames,
-        rules: &[ObjectRule],
+        in_use: &[String],
+        shared_rules: Arc<[ObjectRule]>,
         database: &str,
         listed: &[ListedTable],
     ) -> Result<Self, Fault> {
+        let rules = &*shared_rules;
         let mut named = BTreeSet::new();
         if let Some(duplicate) =
             rules.iter().flat_map(|rule| &rule.tables).find(|table| !named.insert(*table))
@@ -275,14 +280,18 @@ impl TaskTables {
             .remedy("list the table only once"));
         }
 
-        let mut result =
-            Self { rules: rules.into(), database: database.to_owned(), ..Self::default() };
+        let mut result = Self {
+            rules: Arc::clone(&shared_rules),
+            database: database.to_owned(),
+            topics: Arc::new(in_use.to_vec()),
+            ..Self::default()
+        };
         let mut resolved = objects::resolve(rules, database, listed)?;
         topic_names.assign(rules, database, listed, &mut resolved);
         result.topic_names = Arc::new(topic_names);
         result.shadowed = ShadowedPatterns::find(rules, &resolved)?;
 
-        let mut indexes = BTreeMap::new();
+        let mut indexes: BTreeMap<_, _> = in_use.iter().cloned().zip(0..).collect();
         for table in resolved {
             objects::validate_topic(&table)?;
             let Some(rule) = rules.get(table.rule) else { continue };
@@ -314,18 +323,24 @@ impl TaskTables {
     }
 
     /// The entries of the task's `objects`.
-    pub(crate) fn rules(&self) -> &[ObjectRule] {
+    #[must_use]
+    pub fn rules(&self) -> &[ObjectRule] {
         &self.rules
+    }
+
+    /// The name of the source database.
+    #[must_use]
+    pub fn database(&self) -> &str {
+        &self.database
     }
 
     pub(crate) fn format(&self) -> &Format {
         &self.format
     }
 
-    /// Creates an empty set of tables, for a task that has already given out `topic_names`.
-    #[must_use]
-    pub fn unresolved(topic_names: TopicNames) -> Self {
-        Self { topic_names: Arc::new(topic_names), ..Self::default() }
+    /// Lets the other tables continue if one of these listed tables cannot be delivered.
+    pub(crate) fn with_repairable(self, repairable: BTreeSet<TableName>) -> Self {
+        Self { repairable: Arc::new(repairable), ..self }
     }
 
     /// The topics that are taken, including those of the resolved tables.
@@ -409,18 +424,20 @@ impl TaskTables {
         Ok(())
     }
 
-    /// Removes topics that do not exist, and their tables. Later topics get other indexes.
-    pub fn remove_topics(&mut self, missing: BTreeSet<String>) {
-        if missing.is_empty() {
-            // The rules stay shared with the clones of `self`.
-            return self.missing_topics.clear();
+    /// Removes the topics that are `missing` or `unneeded`, and their tables. Later topics get
+    /// other indexes.
+    pub fn remove_topics(&mut self, missing: BTreeSet<String>, unneeded: &BTreeSet<String>) {
+        let removed = &missing | unneeded;
+        self.missing_topics = missing;
+        if removed.is_empty() {
+            return;
         }
 
         // For each old index, the new index, or `None` if the topic is removed.
         let mut new_indexes = Vec::with_capacity(self.topics.len());
         let mut unused_indexes = 0..=u16::MAX;
         for topic in self.topics.iter() {
-            new_indexes.push(if missing.contains(topic) { None } else { unused_indexes.next() });
+            new_indexes.push(if removed.contains(topic) { None } else { unused_indexes.next() });
         }
         Arc::make_mut(&mut self.tables).retain(|_, rule| {
             let new_index = match new_indexes.get(usize::from(rule.topic)) {
@@ -431,8 +448,7 @@ impl TaskTables {
             Arc::make_mut(rule).topic = new_index;
             true
         });
-        Arc::make_mut(&mut self.topics).retain(|topic| !missing.contains(topic));
-        self.missing_topics = missing;
+        Arc::make_mut(&mut self.topics).retain(|topic| !removed.contains(topic));
     }
 
     /// The topics that do not exist.
@@ -473,6 +489,28 @@ impl TaskTables {
     #[must_use]
     pub fn names_explicitly(&self, table: &TableName) -> bool {
         ObjectRule::is_listed(&self.rules, table)
+    }
+
+    /// Whether the document lists `table`, and a repair could not restore the changes that it
+    /// misses. The task stops rather than continuing without such a table.
+    #[must_use]
+    pub fn is_essential(&self, table: &TableName) -> bool {
+        !self.repairable.contains(table) && self.names_explicitly(table)
+    }
+
+    /// Whether the task stops at a change of `table` that it cannot deliver, so that the slot
+    /// retains the change. Skipping gains nothing if the task can have no other table.
+    #[must_use]
+    pub fn stops_task(&self, table: &TableName) -> bool {
+        let is_only_table = matches!(&*self.rules, [rule] if rule.patterns.is_empty()
+            && rule.tables == std::slice::from_ref(table));
+        is_only_table || self.is_essential(table)
+    }
+
+    /// Whether both were resolved from the same revision of the task's `objects`.
+    #[must_use]
+    pub fn has_same_document(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.rules, &other.rules)
     }
 
     /// Whether the entry that selects `table` could give its topic to a later table. It cannot if

@@ -57,6 +57,8 @@ pub enum TableEvent<'a> {
     Forgotten,
     /// The stream continues at another position.
     Rewound,
+    /// The table has another rule or topic, which a running comparison does not know.
+    Reconfigured,
 
     /// The table needs a snapshot from the beginning.
     SnapshotRequested,
@@ -130,10 +132,10 @@ pub enum TableEvent<'a> {
     /// The repair that has just ended gets its verdict at this time.
     RepairJudged(WallTime),
 
-    /// The table gets a changelog from this startup on.
+    /// The table gets a changelog from now on.
     ChangelogEnabled,
-    /// The startup has determined whether the topic of the table's changelog has records, so the
-    /// method of a pending snapshot can be chosen.
+    /// It is known whether the topic of the table's changelog has records, so the method of a
+    /// pending snapshot can be chosen.
     SnapshotPlanned {
         /// Whether the task may delete extra rows without a request.
         repairs_drift: bool,
@@ -224,7 +226,10 @@ impl TableStates {
     pub fn apply(&mut self, table: TableOid, event: TableEvent<'_>) {
         let interrupts = matches!(
             event,
-            TableEvent::Unpublished | TableEvent::Rewound | TableEvent::Truncated { .. }
+            TableEvent::Unpublished
+                | TableEvent::Rewound
+                | TableEvent::Reconfigured
+                | TableEvent::Truncated { .. }
         );
         self.transition(table, event);
 
@@ -260,6 +265,7 @@ impl TableStates {
             TableEvent::Rewound => {
                 self.stored_mut().joining.entry(table).and_modify(|lsn| *lsn = Lsn::ZERO);
             }
+            TableEvent::Reconfigured => {}
             TableEvent::SnapshotRequested => {
                 let stored = self.stored_mut();
                 stored.scans.remove(&table);
@@ -357,6 +363,13 @@ impl TableStates {
     pub(crate) fn prune_streamed_events(&mut self) {
         let stored = self.stored_mut();
         stored.streamed_events.retain(|table, _| stored.pending.contains(table));
+    }
+
+    /// Stores which tables the topics with ambiguous names are for.
+    pub(crate) fn set_topic_origins(&mut self, origins: &BTreeMap<String, u64>) {
+        if *self.topic_origins != *origins {
+            self.stored_mut().topic_origins = Arc::new(origins.clone());
+        }
     }
 
     /// Records that a request of the user has been applied.

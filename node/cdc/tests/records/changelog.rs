@@ -28,10 +28,10 @@ use tidewire_cdc::values::change::ChangeOperation;
 use tidewire_shared::DriftCause;
 use tidewire_shared::documents::spec::{FormatKind, OnDrift};
 
-use self::source::{KEYS, Rows, Source, TABLE, Write, task_table};
+use self::source::{KEYS, Rows, Source, TABLE, Write};
 use self::steps::ModelSteps;
 use self::task::Task;
-use crate::stream::rules;
+use crate::stream::{rules, set_of};
 
 const FORMATS: [FormatKind; 4] = [
     FormatKind::DebeziumJson,
@@ -117,8 +117,6 @@ impl World {
         document.snapshot.max_repair_rows = Some(KEYS.into());
         let settings = BackfillSettings {
             task: &document,
-            rules: &self.task.options.tables.clone(),
-            tables: &[task_table()],
             limits: tidewire_shared::documents::spec::Limits::default(),
             charset: None,
             repair_pause: Duration::from_secs(60),
@@ -252,7 +250,7 @@ fn snapshot_of_a_task_with_masks_waits_for_the_catalog() {
         rules[0].masks = serde_json::from_value(masks).unwrap();
 
         let mut world = World::new(FormatKind::DebeziumJson, false);
-        world.task.options.tables = TaskTables::new(&rules).unwrap();
+        set_of(&mut world.task.options).rules = TaskTables::new(&rules).unwrap();
         world.task.observes_catalog = observes_catalog;
         world.task.restart(&[]);
         world.run(&[]).task.view().tables.pending.is_empty()

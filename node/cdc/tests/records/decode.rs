@@ -10,7 +10,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 
 use crate::stream::{
     Cell, ColumnSpec, OwnedValue, Stream, column_facts, decode_all, described, facts, images, name,
-    options, primary_key, seen, text, with_truncate,
+    options, primary_key, seen, set_of, text, with_truncate,
 };
 
 const OID: TableOid = TableOid(16_385);
@@ -530,7 +530,8 @@ fn renamed_table_keeps_original_name() {
         .commit(100, 150);
     for (known, changes) in [(true, 1), (false, 0)] {
         let mut options = orders_only();
-        options.names = known.then(|| (OID, name("public", "orders"))).into_iter().collect();
+        let names = known.then(|| (OID, name("public", "orders")));
+        set_of(&mut options).names = std::sync::Arc::new(names.into_iter().collect());
         let batches = decode_all(&mut decoder(options), &stream.bytes);
         assert_eq!(batches[0].changes().len(), changes);
         let names: Vec<_> = batches[0].relations().iter().map(|it| it.name.to_string()).collect();

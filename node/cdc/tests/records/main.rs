@@ -12,3 +12,4 @@ mod publication_comments;
 mod reader;
 mod snapshot;
 mod stream;
+mod table_sets;

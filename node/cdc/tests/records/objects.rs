@@ -455,7 +455,7 @@ fn patterns_match_dropped_tables_in_stream() {
         decoder.provide(OID, Some(orders('d')));
         let mut batch = Default::default();
         match decoder.feed(&stream.bytes, &mut batch).expect("decodes").need {
-            DecoderNeed::Topic(request) => Err(request.topic),
+            DecoderNeed::Tables(unresolved) => Err(unresolved.table.to_string()),
             _ => Ok(batch.changes().len()),
         }
     };
@@ -463,7 +463,7 @@ fn patterns_match_dropped_tables_in_stream() {
     assert_eq!(decoded(rule(&["ord*"], &["orders"], "all"), "all"), Ok(0));
     assert_eq!(decoded(rule(&["*x"], &[], "all"), "all"), Ok(0));
     let templated = rule(&["*"], &[], "cdc.{database}.{table}");
-    assert_eq!(decoded(templated, "all"), Err("cdc.shop.orders".to_owned()));
+    assert_eq!(decoded(templated, "all"), Err("public.orders".to_owned()));
 }
 
 #[test]
@@ -518,9 +518,10 @@ fn partition_without_own_rows_needs_no_topic() {
         stream.relation(TableOid(99), leaf, 'd', &columns('d'));
         change(&mut stream);
         let fed = decoder().feed(&stream.bytes, &mut Default::default()).expect("decodes");
-        let DecoderNeed::Topic(request) = fed.need else { panic!("{fed:?}") };
-        assert_eq!(request.topic, "public.orders_1");
-        assert_eq!(request.fault().kind, FaultKind::SourceBusy);
+        let DecoderNeed::Tables(unresolved) = fed.need else { panic!("{fed:?}") };
+        assert_eq!(unresolved.table, name("public", "orders_1"));
+        assert!(unresolved.needs_topic);
+        assert_eq!(unresolved.fault().kind, FaultKind::SourceBusy);
     }
 }
 

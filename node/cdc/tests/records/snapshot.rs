@@ -22,7 +22,7 @@ use tidewire_shared::{CatalogEntry, Lsn, RowKey, ScanRange, TableOid, TablePosit
 use crate::encode::config;
 use crate::stream::{
     Cell, ColumnSpec, OwnedValue, Stream, described, facts, images, name, options, primary_key,
-    rules, text,
+    rules, set_of, text,
 };
 
 const TABLE: TableOid = TableOid(7);
@@ -79,7 +79,7 @@ impl Task {
         let state = TablePositions { pending: [TABLE].into(), scans, ..TablePositions::default() };
         let mut options = options(&[("public", "t", "t")]);
         options.table_positions = Arc::new(state);
-        options.names.insert(TABLE, table.name.clone());
+        set_of(&mut options).names = Arc::new([(TABLE, table.name.clone())].into());
         change(&mut options);
         let state = Arc::clone(&options.table_positions);
         let decoder = ChangeDecoder::new(options);

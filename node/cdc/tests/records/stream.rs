@@ -2,8 +2,12 @@
 
 #![allow(dead_code, unreachable_pub, missing_docs)]
 
+use std::sync::Arc;
+
 use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
+use tidewire_cdc::stream::snapshot::TaskTable;
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::change::{ColumnValue, SourceChange};
 use tidewire_cdc::values::facts::{
@@ -327,4 +331,15 @@ pub fn decode_all(decoder: &mut ChangeDecoder, bytes: &[u8]) -> Vec<ChangeBatch>
             return batches;
         }
     }
+}
+
+/// The table set with which a decoder starts.
+pub fn set_of(options: &mut DecoderOptions) -> &mut TableSet {
+    Arc::make_mut(&mut options.set)
+}
+
+/// A published table of the schema `public`, whose topic has its name.
+pub fn published(oid: TableOid, table: &str, keys: Vec<UniqueKey>) -> TaskTable {
+    let name = name("public", table);
+    TaskTable { oid, name, topic: table.into(), inserts: true, is_outbox: false, keys }
 }

@@ -1,6 +1,6 @@
 //! Tells cheaply whether any DDL has been committed in a database.
 
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, TableOid};
 
 use crate::Sql;
 use crate::row::RowAccess;
@@ -40,4 +40,15 @@ pub async fn catalog_version(sql: &Sql) -> Result<CatalogVersion, Fault> {
         summaries.collect::<Vec<_>>().join(", ")
     );
     sql.one(&statement, &[]).await?.value(0).map(CatalogVersion)
+}
+
+/// Returns the highest OID of a logged table or index. It changes when one is created, unless the
+/// server's OIDs have wrapped around. The query reads only the end of an index.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn newest_relation(sql: &Sql) -> Result<TableOid, Fault> {
+    let statement = "SELECT oid FROM pg_class \
+        WHERE relkind IN ('r', 'p', 'i', 'I') AND relpersistence = 'p' ORDER BY oid DESC LIMIT 1";
+    sql.one(statement, &[]).await?.table_oid(0)
 }

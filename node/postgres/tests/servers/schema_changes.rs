@@ -10,6 +10,8 @@ use serde_json::Value;
 use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions, TableLookup};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::stream::snapshot::TaskTable;
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_postgres::{SourceConnector, Sql, catalog};
 use tidewire_shared::documents::spec::{
@@ -81,28 +83,39 @@ async fn decode_after(server: &Postgres, task: Task, setup: &str, statements: &[
     let slot = text(server, create).await;
     let source = source(server, 1);
     let mut connection = source.connect().await.expect("connection");
-    let mut options = start_options(&mut connection).await;
+    let mut options = start_options(&mut connection, Lsn::ZERO).await;
     for statement in statements {
         sql(server, statement).await;
     }
     if task == Task::Paused {
         let now = tidewire_postgres::server::facts(&connection).await.expect("server");
-        options =
-            DecoderOptions { catalog_lsn: now.flush_lsn, ..start_options(&mut connection).await };
+        options = start_options(&mut connection, now.flush_lsn).await;
     }
     decode(&source, &slot, "p", options).await
 }
 
 /// What a task reads from the catalog when it starts.
-async fn start_options(connection: &mut Sql) -> DecoderOptions {
+async fn start_options(connection: &mut Sql, listed_at: Lsn) -> DecoderOptions {
     let rule = ObjectRule { tables: vec![table("t")], topic: "t".into(), ..ObjectRule::default() };
     let tables = catalog::tables(connection, &rule.tables).await.expect("tables");
     let oids: Vec<_> = tables.iter().map(|table| table.oid).collect();
+    let published = tables.into_iter().map(|table| TaskTable {
+        oid: table.oid,
+        name: table.name,
+        topic: rule.topic.clone(),
+        inserts: true,
+        is_outbox: false,
+        keys: table.unique_keys,
+    });
+    let set = TableSet {
+        listed_at,
+        tables: published.collect(),
+        types: catalog::column_types(connection, &oids).await.expect("types").into(),
+        ..TaskTables::new(&[rule]).expect("rules").into()
+    };
     DecoderOptions {
-        keys: tables.into_iter().map(|table| (table.oid, table.unique_keys)).collect(),
-        types: catalog::column_types(connection, &oids).await.expect("types"),
         charset: catalog::charset(connection).await.expect("charset"),
-        ..DecoderOptions::new(TaskTables::new(&[rule]).expect("rules"), Lsn::ZERO)
+        ..DecoderOptions::new(set, Lsn::ZERO)
     }
 }
 

@@ -16,6 +16,7 @@ use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::values::change::RecordAddress;
 use tidewire_cdc::values::visibility::Visibility;
 use tidewire_postgres::snapshot::{self, ScanOrder, SmallTables, TableReader, ValueLookup};
+use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{
     Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan, WallTime,
 };
@@ -27,7 +28,10 @@ use crate::clock::wall_now;
 
 pub(super) struct BackfillExecutor<'a> {
     backfills: &'a Backfills,
+    task: &'a PostgresTask,
     link: TrackerLink,
+    /// The number of interruptions before this backfill.
+    interruptions: u64,
     started: Instant,
     reader: Option<TableReader>,
     /// The small tables that are still to be read.
@@ -37,10 +41,17 @@ pub(super) struct BackfillExecutor<'a> {
 }
 
 impl<'a> BackfillExecutor<'a> {
-    pub(super) fn new(backfills: &'a Backfills, link: TrackerLink) -> Self {
+    pub(super) fn new(
+        backfills: &'a Backfills,
+        task: &'a PostgresTask,
+        link: TrackerLink,
+        interruptions: u64,
+    ) -> Self {
         Self {
             backfills,
+            task,
             link,
+            interruptions,
             started: Instant::now(),
             reader: None,
             small_tables: None,
@@ -86,7 +97,7 @@ impl PipelineSteps for BackfillExecutor<'_> {
     }
 
     async fn send(&mut self, event: TrackerMessage) {
-        self.link.send(event).await;
+        self.link.send(TrackerMessage::OfBackfill(self.interruptions, Box::new(event))).await;
     }
 
     async fn wait_for_tracker(&mut self, limit: Duration) {
@@ -110,7 +121,7 @@ impl PipelineSteps for BackfillExecutor<'_> {
     }
 
     fn table(&self, table: TableOid) -> Option<TaskTable> {
-        self.backfills.status.table(table)
+        self.backfills.table(&self.link, table)
     }
 
     fn report(&self, update: StatusUpdate) {
@@ -122,7 +133,7 @@ impl PipelineSteps for BackfillExecutor<'_> {
             StatusUpdate::Repairing(table, activity) => {
                 status.set_repair_activity(&[table], activity)
             }
-            StatusUpdate::Dropped(table) => status.remove(|known| known.oid == table),
+            StatusUpdate::Dropped(table) => status.set_dropped(table),
             StatusUpdate::Estimates(estimates) => status.set_estimates(estimates),
             StatusUpdate::Counted { table, is_within_limit } => {
                 status.set_counted(table, is_within_limit)
@@ -153,8 +164,9 @@ impl SourceSteps for BackfillExecutor<'_> {
         }
 
         self.disconnect();
-        let Backfills { source, objects, owner, .. } = self.backfills;
-        let reader = TableReader::open(source, &objects.publications.names()).await?;
+        let Backfills { source, owner, .. } = self.backfills;
+        let set = self.view().in_force.set;
+        let reader = TableReader::open(source, &set.publication_names()).await?;
         snapshot::end_predecessor_reads(reader.sql(), owner).await?;
         self.reader = Some(reader);
         Ok(true)
@@ -222,7 +234,8 @@ impl SourceSteps for BackfillExecutor<'_> {
         resume: Option<&TableScan>,
         page_order: Option<PageOrder>,
     ) -> Result<(), Fault> {
-        let rule = self.backfills.rule(table);
+        let set = self.view().in_force.set;
+        let rule = set.rule(table);
         let reader = self.reader()?;
         reader.configure(ScanOrder::Key, rule);
         if let Some(conditions) = page_order {
@@ -245,20 +258,19 @@ impl SourceSteps for BackfillExecutor<'_> {
     }
 
     fn start_lookups(&mut self, table: TableOid) -> Result<(), Fault> {
-        let backfills = self.backfills;
-        let topic = self.table(table).ok_or_else(dropped)?.topic;
-        let pin = backfills.topics.iter().find(|pin| pin.name == topic).ok_or_else(dropped)?;
+        let set = self.view().in_force.set;
+        let pin = &set.topic(table).ok_or_else(dropped)?.pin;
         let format = RowFormat {
-            task: &backfills.task,
-            tables: backfills.objects.tables(),
-            topic: &topic,
+            task: self.task,
+            tables: &set.rules,
+            topic: &pin.name,
             partitions: pin.partitions,
             encoding: &encoding_state(&self.view().tables),
             mode: ComparisonMode::Repair,
         };
 
         let reader = self.reader()?;
-        reader.configure(ScanOrder::Lookup, backfills.rule(table));
+        reader.configure(ScanOrder::Lookup, set.rule(table));
         reader.start(table, None);
         self.encoder = Some(RowEncoder::new(format, reader.charset().cloned())?);
         Ok(())
@@ -283,7 +295,8 @@ impl SourceSteps for BackfillExecutor<'_> {
         keys: &[RowKey],
         bytes: usize,
     ) -> Result<Option<Chunk>, Fault> {
-        let rule = self.backfills.rule(table);
+        let set = self.view().in_force.set;
+        let rule = set.rule(table);
         let lookup = ValueLookup { table, key: columns, keys, columns: None };
         self.reader()?.look_up_values(lookup, rule, bytes).await
     }

@@ -33,14 +33,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct ScheduledComparisons {
     backfills: Arc<Backfills>,
     link: TrackerLink,
-    tables: Arc<[TaskTable]>,
     interval: Duration,
 }
 
 impl RepeatingPart for ScheduledComparisons {
     async fn step(&mut self) -> PartResult {
+        let set = self.link.view().in_force.set;
         let plan = ComparisonPlan {
-            tables: &self.tables,
+            tables: &set.tables,
             interval: self.interval,
             first_retry: TIMING.automatic_repair,
         };
@@ -62,16 +62,11 @@ impl RepeatingPart for ScheduledComparisons {
 impl ScheduledComparisons {
     /// Returns `None` if the task has no schedule, and then discards any earlier comparison.
     pub(super) fn new(backfills: &Arc<Backfills>, link: &TrackerLink) -> Option<Self> {
-        let Some(interval) = backfills.task.snapshot.verify_interval else {
+        let Some(interval) = backfills.verify_interval else {
             discard(backfills);
             return None;
         };
-        Some(Self {
-            backfills: Arc::clone(backfills),
-            link: link.clone(),
-            tables: Arc::clone(&backfills.task_tables),
-            interval: interval.duration(),
-        })
+        Some(Self { backfills: Arc::clone(backfills), link: link.clone(), interval })
     }
 
     fn compared_tables(&self) -> Option<BTreeSet<TableOid>> {
@@ -89,7 +84,8 @@ impl ScheduledComparisons {
         let mut signals = context.state.lock().table_signals.take_due(waits, monotonic_now());
         let of_topics = BTreeMap::from_iter(of_topics);
         if !of_topics.is_empty() {
-            let tables = self.tables.iter();
+            let set = self.link.view().in_force.set;
+            let tables = set.tables.iter();
             signals.extend(
                 tables.filter_map(|table| Some((table.oid, *of_topics.get(&table.topic)?))),
             );
@@ -124,9 +120,12 @@ impl ScheduledComparisons {
     }
 
     /// Whether a comparison may start now, if one is due: the pipeline has compared its catalog
-    /// with the source at least once, and has no backlog, snapshot or repair.
+    /// with the source since its tables last changed, and has no backlog, snapshot or repair.
     fn may_start(&self) -> bool {
-        self.link.view().observations > 0 && !self.backfills.context.is_busy()
+        let view = self.link.view();
+        view.observations > 0
+            && view.in_force.are_all_observed()
+            && !self.backfills.context.is_busy()
     }
 
     /// Starts a comparison if one is due and may start. Returns whether one has begun; if not, no
@@ -141,7 +140,8 @@ impl ScheduledComparisons {
         let Some(permit) = PeriodicCheck::wait_for_turn().await else { return false };
         let tables = self.link.view().tables;
         let mut due = plan.due(&tables, wall_now());
-        if due.is_empty() || !self.may_start() {
+        let has_same_tables = *self.link.view().in_force.set.tables == *plan.tables;
+        if due.is_empty() || !has_same_tables || !self.may_start() {
             return false;
         }
 
@@ -176,7 +176,7 @@ impl ScheduledComparisons {
         let mut events = Vec::new();
         for (oid, mut finding) in findings {
             if finding.is_difference()
-                && let Some(table) = self.backfills.status.table(oid)
+                && let Some(table) = self.backfills.table(&self.link, oid)
             {
                 match self.other_writer(&table.topic).await {
                     Some(doubt) => finding = TableFinding::Failed(doubt),

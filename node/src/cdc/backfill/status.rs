@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidewire_cdc::stream::snapshot::{AutomaticRepairs, StatusBoard, TaskTable, UnpublishedTable};
-use tidewire_shared::documents::spec::PostgresTask;
+use tidewire_cdc::stream::snapshot::{StatusBoard, TaskTable};
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_shared::positions::table_position::differing_keys;
 use tidewire_shared::{Fault, Lsn, PgPosition, Repair, RepairFailure, TableOid, TablePositions};
 
@@ -46,13 +46,6 @@ impl Outdated {
         let earlier = std::mem::replace(values, new_values);
         Self::Tables(differing_keys(&earlier, values).collect())
     }
-
-    /// Replaces one of the board's lists of unpublished tables.
-    fn by_listing(list: &mut Vec<UnpublishedTable>, tables: Vec<UnpublishedTable>) -> Self {
-        let is_same = *list == tables;
-        *list = tables;
-        if is_same { Self::Tables(BTreeSet::new()) } else { Self::All }
-    }
 }
 
 impl TableStatus {
@@ -88,15 +81,6 @@ impl TableStatus {
         }
     }
 
-    /// Reports what the task does automatically, without a user's request.
-    pub(super) fn set_automation(&self, task: &PostgresTask) {
-        self.update(|board| {
-            board.automatic_repairs = AutomaticRepairs::of(task);
-            board.has_schedule = task.snapshot.verify_interval.is_some();
-            Outdated::All
-        });
-    }
-
     /// Records whether a table is within `snapshot.maxRepairRows`.
     pub(super) fn set_counted(&self, table: TableOid, is_within_limit: bool) {
         self.update(|board| {
@@ -117,9 +101,9 @@ impl TableStatus {
         });
     }
 
-    /// Returns a published table.
-    pub(super) fn table(&self, oid: TableOid) -> Option<TaskTable> {
-        self.state().board.tables.get(&oid).cloned()
+    /// Whether a reader has found that a table was dropped.
+    pub(super) fn is_dropped(&self, table: TableOid) -> bool {
+        self.state().board.dropped.contains(&table)
     }
 
     /// Sets or clears the reason why a published table waits. Logs a new reason.
@@ -186,46 +170,31 @@ impl TableStatus {
         self.state().rejected.clone()
     }
 
-    /// Sets the tables that wait to be published.
-    pub(crate) fn set_unpublished(&self, tables: Vec<UnpublishedTable>) {
-        self.update(|board| Outdated::by_listing(&mut board.unpublished, tables));
-    }
-
-    pub(crate) fn set_left_out(&self, tables: Vec<UnpublishedTable>) {
-        self.update(|board| Outdated::by_listing(&mut board.left_out, tables));
-    }
-
-    pub(crate) fn set_restricted(&self, tables: Vec<UnpublishedTable>) {
-        self.update(|board| Outdated::by_listing(&mut board.restricted, tables));
-    }
-
     pub(crate) fn set_failing(&self, faults: BTreeMap<TableOid, Fault>) {
         self.update(|board| Outdated::by_replacing(&mut board.failing, faults));
     }
 
-    /// Stops reporting the tables that were dropped.
-    pub(crate) fn remove(&self, is_dropped: impl Fn(&TaskTable) -> bool) {
+    /// Stops reporting a table that was dropped.
+    pub(super) fn set_dropped(&self, table: TableOid) {
         self.update(|board| {
-            let count = board.tables.len();
-            board.tables.retain(|_, table| !is_dropped(table));
-            if board.tables.len() < count {
-                Outdated::All
-            } else {
-                Outdated::Tables(BTreeSet::new())
-            }
+            board.dropped.insert(table);
+            Outdated::All
         });
     }
 
     /// Updates the tables' status from a position that has become durable, and logs what changed.
-    pub(crate) fn committed(&self, position: &PgPosition) {
+    /// `set` is the table set of that position, if it has another one.
+    pub(crate) fn committed(&self, position: &PgPosition, set: Option<Arc<TableSet>>) {
         self.state().rejected.clone_from(&position.rejected_tables);
         let Some(now) = &position.tables else { return };
         let before = std::mem::replace(&mut self.state().logged, Arc::clone(now));
-        if Arc::ptr_eq(&before, now) {
+        if Arc::ptr_eq(&before, now) && set.is_none() {
             return;
         }
 
+        let revision = set.as_ref().map(|set| set.revision);
         self.update(|board| {
+            let has_other_tables = set.is_some_and(|set| board.replace_set(set, now));
             // `TableCommit` describes `before` and `started`, which differ only at the first
             // commit.
             let started = std::mem::replace(&mut board.durable, Arc::clone(now));
@@ -234,17 +203,21 @@ impl TableStatus {
                 changed.extend(before.differing_tables(now));
             }
             let commit = TableCommit { before: &before, started: &started, now, lsn: position.lsn };
-            for table in changed.iter().filter_map(|table| board.tables.get(table)) {
+            for table in changed.iter().filter_map(|table| board.table(*table)) {
                 commit.log_changes(table, &self.telemetry.log);
             }
 
-            let has_same_list = started.known == now.known
+            let has_same_list = !has_other_tables
+                && started.known == now.known
                 && started.former_tables == now.former_tables
-                && changed.iter().all(|table| board.tables.contains_key(table));
+                && changed.iter().all(|table| board.table(*table).is_some());
             // The remaining time of a snapshot changes by itself.
             changed.extend(board.reading());
             if has_same_list { Outdated::Tables(changed) } else { Outdated::All }
         });
+        if let Some(revision) = revision {
+            self.telemetry.status.set_revision(revision);
+        }
     }
 }
 

@@ -3,17 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use tidewire_cdc::checks::topic_settings::{
-    compactable_topics, compacts_topics, inherited_policy_problem,
-};
-use tidewire_cdc::stream::tracker::TrackerMessage;
+use tidewire_cdc::checks::topic_settings::{compacts_topics, inherited_policy_problem};
+use tidewire_cdc::stream::table_set::TableSet;
+use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_delivery::new_topic::CLEANUP_POLICY;
 use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::Fault;
 use tidewire_shared::status::problem;
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
@@ -24,6 +25,9 @@ use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::monitor::CONFIGS_PER_ROUND;
 use crate::runtime::periodic::PeriodicPart;
 use crate::timing::TIMING;
+
+/// The shortest pause between two rounds.
+const MIN_PAUSE: Duration = Duration::from_secs(2);
 
 /// A topic's `cleanup.policy`.
 pub(crate) struct CleanupPolicy {
@@ -37,11 +41,12 @@ pub(crate) struct CleanupPolicy {
 pub(super) struct PolicyMonitor {
     monitor: Arc<SourceMonitor>,
     link: TrackerLink,
-    /// The topics that lose nothing by compaction.
-    compactable: BTreeSet<String>,
     policies: BTreeMap<String, CleanupPolicy>,
-    /// The index of the topic with which the next round begins, or `None` before the first round.
-    next_topic: Option<usize>,
+    /// The number of the task's topics that have been described at least once.
+    described_count: usize,
+    /// When the next few topics are described again, and the index of the first of them.
+    repeat_at: Instant,
+    next_topic: usize,
     /// A topic that the last round could not describe. The next round includes it, so that a
     /// lasting error becomes a problem.
     failed_topic: Option<String>,
@@ -51,29 +56,24 @@ pub(super) struct PolicyMonitor {
 
 impl PolicyMonitor {
     pub(super) fn new(monitor: &Arc<SourceMonitor>, link: TrackerLink) -> Self {
-        let SourceMonitor { task, objects, task_tables, .. } = &**monitor;
-        let keys = task_tables
-            .iter()
-            .filter_map(|table| Some((table.name.clone(), objects.keys().get(&table.oid)?.clone())))
-            .collect();
-        let compactable = compactable_topics(task, objects.tables(), &keys);
         Self {
             monitor: Arc::clone(monitor),
             link,
-            compactable,
             policies: BTreeMap::new(),
-            next_topic: None,
+            described_count: 0,
+            repeat_at: Instant::now(),
+            next_topic: 0,
             failed_topic: None,
             sending: None,
         }
     }
 
-    fn report_inherited_policies(&self) {
+    fn report_inherited_policies(&self, set: &TableSet) {
         let SourceMonitor { task, context, .. } = &*self.monitor;
         let inherited = self.policies.iter().filter(|(_, policy)| policy.is_inherited);
         let problems: Vec<_> = inherited
             .filter_map(|(topic, policy)| {
-                inherited_policy_problem(task, topic, &policy.value, &self.compactable)
+                inherited_policy_problem(task, topic, &policy.value, &set.compactable)
             })
             .collect();
         context.telemetry.set_problems("inherited_compaction", problem::topic_problems(&problems));
@@ -87,8 +87,8 @@ impl PolicyMonitor {
         }
 
         let mut events = Vec::new();
-        let state = self.link.view().tables;
-        for table in self.monitor.task_tables.iter().filter(|table| !table.is_outbox) {
+        let TrackerView { tables: state, in_force, .. } = self.link.view();
+        for table in in_force.set.tables.iter().filter(|table| !table.is_outbox) {
             let Some((policy, entry)) =
                 self.policies.get(&table.topic).zip(state.catalog.get(&table.oid))
             else {
@@ -113,21 +113,31 @@ impl PeriodicPart for PolicyMonitor {
         &PeriodicJob::new("cleanup_policies", "a change of a cleanup policy would go unnoticed");
 
     async fn pause(&mut self) {
-        tokio::time::sleep(TIMING.metadata_sync).await;
+        let described_count = self.described_count;
+        let new_topics =
+            self.link.wait_until(|view| view.in_force.set.topics.len() > described_count);
+        let new_topics = async { tokio::join!(new_topics, sleep(MIN_PAUSE)) };
+        drop(timeout_at(self.repeat_at, new_topics).await);
     }
 
     async fn round(&mut self) -> PartResult {
-        let SourceMonitor { task, target, topics, .. } = &*self.monitor;
-        // The first round describes all topics, and each later round the next few.
-        let first = self.next_topic.unwrap_or(0);
-        let count = if self.next_topic.is_none() { usize::MAX } else { CONFIGS_PER_ROUND };
-        let mut due: BTreeSet<_> = topics.iter().skip(first).take(count).cloned().collect();
-        let next_topic = Some(first + due.len()).filter(|index| *index < topics.len());
-        due.extend(self.failed_topic.clone());
+        let SourceMonitor { task, target, .. } = &*self.monitor;
+        let set = self.link.view().in_force.set;
+        let topics = set.rules.topics();
+        let (earlier, new) = topics.split_at(self.described_count);
+        let mut due: BTreeSet<_> = new.iter().chain(&self.failed_topic).cloned().collect();
+        let mut next_topic = self.next_topic;
+        if self.repeat_at <= Instant::now() {
+            self.repeat_at = Instant::now() + TIMING.metadata_sync;
+            due.extend(earlier.iter().skip(next_topic).take(CONFIGS_PER_ROUND).cloned());
+            next_topic += CONFIGS_PER_ROUND;
+        }
+
         let described = cleanup_policies(target.clone(), due).await?;
-        self.next_topic = Some(next_topic.unwrap_or(0));
+        self.described_count = topics.len();
+        self.next_topic = if next_topic < earlier.len() { next_topic } else { 0 };
         self.policies.extend(described.policies);
-        self.report_inherited_policies();
+        self.report_inherited_policies(&set);
         if compacts_topics(task) {
             self.send_changed_policies();
         }

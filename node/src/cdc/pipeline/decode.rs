@@ -4,14 +4,13 @@
 //! the stream, and has the server order keys during the snapshot of a changelog. At a truncate, it
 //! reads the rows to delete from the topic.
 
-use std::sync::Arc;
-
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
 use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, TableLookup, TruncatedTable};
 use tidewire_cdc::stream::snapshot::OrderRequest;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
+use tidewire_delivery::throttle::ShardThrottle;
 use tidewire_postgres::snapshot::KeyOrder;
 use tidewire_postgres::{RawBatch, SourceConnector, Sql, catalog};
 use tidewire_shared::{Bottleneck, Fault, FaultKind, RetryClass, TableOid};
@@ -19,9 +18,10 @@ use tidewire_supervisor::fault_point;
 use tokio::sync::watch;
 
 use super::TruncateHandler;
-use crate::cdc::publication::SourceObjects;
+use crate::cdc::publication::detect_external_filter;
 use crate::cdc::state::ShardContext;
-use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
+use crate::cdc::tables::{StreamNeed, TableSetLink};
+use crate::runtime::exit::PartResult;
 use crate::runtime::pool::BatchPool;
 use crate::runtime::stage::{BatchMessage, Stage, forward};
 
@@ -44,7 +44,7 @@ pub(super) struct DecodeStage {
     pool: BatchPool<Box<ChangeBatch>>,
     next: Recipient<BatchMessage<Box<ChangeBatch>>>,
     source: SourceConnector,
-    objects: Arc<SourceObjects>,
+    sets: TableSetLink,
     truncates: TruncateHandler,
     /// The catalog connection, opened on first use and reopened after a failure.
     catalog: Option<Sql>,
@@ -56,7 +56,7 @@ impl DecodeStage {
     pub(super) fn new(
         mut decoder: ChangeDecoder,
         source: SourceConnector,
-        objects: Arc<SourceObjects>,
+        sets: TableSetLink,
         truncates: TruncateHandler,
         pool: BatchPool<Box<ChangeBatch>>,
         next: Recipient<BatchMessage<Box<ChangeBatch>>>,
@@ -70,7 +70,7 @@ impl DecodeStage {
             pool,
             next,
             source,
-            objects,
+            sets,
             truncates,
             catalog: None,
             context,
@@ -85,6 +85,13 @@ impl DecodeStage {
     fn publish_tracker_view(&mut self) {
         let now = self.decoder.tracker().view();
         self.tracker_view.send_if_modified(|view| std::mem::replace(view, now) != *view);
+    }
+
+    /// Keeps the batches within the task's rate limits, and the size that the target can commit.
+    fn limit_batches(&mut self) {
+        let (rows, bytes) = ShardThrottle::new(&self.context.limits(), 1).batch_limits();
+        let bytes = bytes.into_iter().chain(self.context.size_limit.get().reduced()).min();
+        self.decoder.limit_batches(rows, bytes);
     }
 
     async fn flush(&mut self) {
@@ -106,7 +113,8 @@ impl DecodeStage {
     /// Writes a delete for each row that `tables` have in their topics.
     async fn delete_rows(&mut self, tables: Vec<TruncatedTable>) -> Result<(), Fault> {
         self.commit().await;
-        let state = self.decoder.tracker().view().tables;
+        let TrackerView { tables: state, in_force, .. } = self.decoder.tracker().view();
+        self.truncates.use_tables(in_force.set);
         let busy = self.context.telemetry.timer.busy(Bottleneck::Truncate);
         let mut found = self.truncates.read_rows(&tables, state, &self.context.telemetry).await;
         drop(busy);
@@ -144,7 +152,7 @@ impl DecodeStage {
         // The server describes a table again after its publication entry changes. If the entry was
         // narrowed externally, restart so that startup reports it before incomplete rows are
         // delivered.
-        if let Some(fault) = self.objects.publications.detect_external_filter(sql, &oids).await? {
+        if let Some(fault) = detect_external_filter(sql, &self.sets.newest(), &oids).await? {
             return Err(fault);
         }
         for oid in oids {
@@ -193,7 +201,10 @@ impl Stage for DecodeStage {
                 Bytes::new()
             }
         };
-        self.decoder.limit_batches(self.context.size_limit.get().reduced());
+        if let Some(set) = self.sets.take_new() {
+            self.decoder.queue_tables(set);
+        }
+        self.limit_batches();
         loop {
             let busy = self.context.telemetry.timer.busy(Bottleneck::Processing);
             let fed = self.decoder.feed(&bytes, &mut self.batch)?;
@@ -212,14 +223,10 @@ impl Stage for DecodeStage {
                     self.decoder.emit_snapshot(&mut self.batch)?;
                     self.flush().await;
                 }
-                DecoderNeed::Topic(request) => {
-                    let fault = Box::new(request.fault());
-                    let reason = RestartReason::StreamedTable {
-                        table: request.table,
-                        topic: request.topic,
-                        fault,
-                    };
-                    return Ok(Some(PipelineExit::Restart(reason)));
+                DecoderNeed::Tables(table) => {
+                    let version = self.tracker_view.borrow().in_force.set.version;
+                    let set = self.sets.request(StreamNeed::Table(table), version).await;
+                    self.decoder.queue_tables(set);
                 }
                 DecoderNeed::NextBatch => self.flush().await,
                 DecoderNeed::Input | DecoderNeed::RestOfTransaction if !bytes.is_empty() => {

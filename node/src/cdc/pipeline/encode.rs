@@ -1,20 +1,24 @@
 //! The encode stage, which turns changes into Kafka records.
 //!
 //! The encoder performs no I/O. This stage queries the schema registry on the encoder's behalf, and
-//! restarts the pipeline when an outbox row names a new topic.
+//! asks the owner of the tables for a new topic that an outbox row names.
+
+use std::sync::Arc;
 
 use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::encode::{
     EncodeError, EncodeOutcome, EncodedBatch, Encoder, SchemaRequest,
 };
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_registry::RegistryClient;
 use tidewire_shared::{Bottleneck, Fault};
 use tokio::sync::mpsc;
 
 use crate::cdc::state::ShardContext;
+use crate::cdc::tables::{StreamNeed, TableSetLink};
 use crate::clock::now_us;
 use crate::runtime::blocking::blocking;
-use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
+use crate::runtime::exit::PartResult;
 use crate::runtime::pool::BatchPool;
 use crate::runtime::produce::produce;
 use crate::runtime::stage::Stage;
@@ -24,12 +28,29 @@ use crate::runtime::stage::Stage;
 pub(crate) struct TaskEncoder {
     pub(crate) encoder: Encoder,
     pub(crate) registry: Option<RegistryClient>,
-    /// The task's topics, by index.
-    pub(crate) topics: Vec<String>,
+    /// The set whose topics the encoder has. It can be newer than the decoder's.
+    pub(crate) set: Arc<TableSet>,
+}
+
+impl TaskEncoder {
+    /// Continues with the topics of `set`, unless the encoder has those of a newer one.
+    fn use_topics_of(&mut self, set: &Arc<TableSet>) -> Result<(), Fault> {
+        if set.version <= self.set.version {
+            return Ok(());
+        }
+        let has_same_topics = Arc::ptr_eq(&set.topics, &self.set.topics)
+            && set.rules.missing_topics() == self.set.rules.missing_topics();
+        if !has_same_topics {
+            self.encoder.set_topics(set)?;
+        }
+        self.set = Arc::clone(set);
+        Ok(())
+    }
 }
 
 pub(super) struct EncodeStage {
     pub(super) encoding: TaskEncoder,
+    pub(super) sets: TableSetLink,
     /// Returns cleared change batches to the decode stage.
     pub(super) input_pool: BatchPool<Box<ChangeBatch>>,
     pub(super) output_pool: BatchPool<Box<EncodedBatch>>,
@@ -43,6 +64,10 @@ impl Stage for EncodeStage {
     async fn run(&mut self, mut changes: Box<ChangeBatch>) -> PartResult {
         let _busy = self.context.telemetry.timer.busy(Bottleneck::Processing);
         let mut encoded = self.output_pool.take();
+        let topics = Arc::clone(&self.encoding.set.topics);
+        if let Some(set) = &changes.set {
+            self.encoding.use_topics_of(set)?;
+        }
         loop {
             match self.encoding.encoder.encode(&changes, now_us(), &mut encoded)? {
                 EncodeOutcome::Complete => break,
@@ -50,12 +75,16 @@ impl Stage for EncodeStage {
                     self.provide_schema(&request, &error).await?
                 }
                 EncodeOutcome::NeedsTopic(topic, error) => {
-                    let reason =
-                        RestartReason::OutboxTopic { topic, fault: Box::new(error.into()) };
-                    return Ok(Some(PipelineExit::Restart(reason)));
+                    let need = StreamNeed::Topic(topic, Box::new(error.into()));
+                    let set = self.sets.request(need, self.encoding.set.version).await;
+                    self.encoding.use_topics_of(&set)?;
                 }
             }
         }
+        if !Arc::ptr_eq(&topics, &self.encoding.set.topics) {
+            encoded.topics = Some(Arc::clone(&self.encoding.set.topics));
+        }
+
         for warning in self.encoding.encoder.take_warnings() {
             self.context.telemetry.log.notice(warning);
         }
@@ -75,8 +104,8 @@ impl EncodeStage {
         change: &EncodeError,
     ) -> Result<(), Fault> {
         let _busy = self.context.telemetry.timer.busy(Bottleneck::SchemaRegistry);
-        let TaskEncoder { encoder, registry, topics } = &mut self.encoding;
-        let topic = topics.get(usize::from(request.subject.topic));
+        let TaskEncoder { encoder, registry, set } = &mut self.encoding;
+        let topic = set.rules.topics().get(usize::from(request.subject.topic));
         let is_key = request.subject.is_key;
         let (registry, topic) = registry.clone().zip(topic).ok_or_else(|| change.clone())?;
         let subject = format!("{topic}-{}", if is_key { "key" } else { "value" });

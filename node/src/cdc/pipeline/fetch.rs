@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::spool::{Spool, SpoolLimits};
 use crate::cdc::backfill::{TrackerLink, flush_wal};
+use crate::cdc::tables::TableSetLink;
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long a change may wait for its transaction to become visible.
@@ -52,7 +53,7 @@ pub(crate) struct ValueFetcher {
     /// When the last message arrived.
     received_at: Instant,
     source: SourceConnector,
-    publications: Vec<String>,
+    sets: TableSetLink,
     feedback: Feedback,
     heartbeat_request: Option<Arc<Notify>>,
     telemetry: ShardTelemetry,
@@ -70,7 +71,7 @@ impl ValueFetcher {
     pub(crate) fn new(
         options: &DecoderOptions,
         source: SourceConnector,
-        publications: Vec<String>,
+        sets: TableSetLink,
         feedback: Feedback,
         heartbeat_request: Option<Arc<Notify>>,
         telemetry: ShardTelemetry,
@@ -81,7 +82,7 @@ impl ValueFetcher {
             spool: Spool::new(std::env::temp_dir(), SpoolLimits { memory, ..SPOOL_LIMITS }),
             received_at: Instant::now(),
             source,
-            publications,
+            sets,
             feedback,
             heartbeat_request,
             telemetry,
@@ -126,6 +127,11 @@ impl ValueFetcher {
     }
 
     async fn receive(&mut self, RawBatch { bytes }: RawBatch) {
+        if let Some(set) = self.sets.take_new() {
+            for table in self.lookahead.change_tables(set) {
+                self.definitions.remove(&table);
+            }
+        }
         let has_messages = self.lookahead.observe(&bytes);
         if has_messages {
             self.received_at = Instant::now();
@@ -173,7 +179,8 @@ impl ValueFetcher {
 
     /// Reads the rows, and then the table's definition if that has changed.
     async fn look_up(&mut self, request: &ValueRequest) -> Result<Option<Chunk>, Fault> {
-        let publications: Vec<_> = self.publications.iter().map(String::as_str).collect();
+        let set = self.sets.newest();
+        let publications = set.publication_names();
         let reader = match self.reader.take().filter(|reader| !reader.sql().is_closed()) {
             Some(reader) => self.reader.insert(reader),
             None => self.reader.insert(TableReader::open(&self.source, &publications).await?),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tidewire_cdc::checks::verify::Caveat;
 use tidewire_cdc::stream::decode::{TruncateOutcome, TruncatedTable};
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_shared::{Fault, RetryClass, TableOid, TablePositions};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -36,6 +37,11 @@ pub(crate) struct TruncateHandler {
 }
 
 impl TruncateHandler {
+    /// Sets the tables under which the next rows are read.
+    pub(super) fn use_tables(&mut self, set: Arc<TableSet>) {
+        Arc::make_mut(&mut self.reader).set = set;
+    }
+
     /// Returns the rows that `tables` have in their topics, or the reason why the topics could not
     /// be read.
     pub(super) async fn read_rows(

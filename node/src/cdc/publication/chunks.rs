@@ -24,7 +24,7 @@ impl SourceObjects {
     ) -> Result<BTreeMap<TableOid, Fault>, Fault> {
         let mut faults = BTreeMap::new();
         for PublicationFacts { name, tables, .. } in self.publications.observed() {
-            let selected = tables.iter().filter(|table| self.tables.rule(&table.name).is_some());
+            let selected = tables.iter().filter(|table| self.tables().rule(&table.name).is_some());
             let selected: Vec<_> = selected.map(|table| table.oid).collect();
             let mut by_table = BTreeMap::<_, Vec<_>>::new();
             for (table, chunk) in hypertables::unpublished_chunks(sql, name, &selected).await? {

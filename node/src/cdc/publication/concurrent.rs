@@ -1,19 +1,19 @@
-//! Keeps a startup consistent while DDL drops, renames and replaces the tables that patterns match.
+//! Keeps a plan consistent while DDL drops, renames and replaces its tables.
 //!
-//! A startup works with the tables as it has listed them, and identifies them by OID. Whatever
-//! happens to them afterwards is left to the monitor.
+//! A plan has the tables as they were listed, and identifies them by OID. Whatever happens to them
+//! afterwards is left to the next listing.
 
 use std::collections::{BTreeSet, HashMap};
 
 use tidewire_postgres::{Sql, catalog};
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, TableOid};
 
 use super::SourceObjects;
 use super::set::by_oid;
 
 impl SourceObjects {
     /// Renames the publications' tables to the names under which they were listed, and forgets the
-    /// matched tables that are not published because DDL has changed them since the listing. Must
+    /// tables that are not published because DDL has changed them since the listing. Must
     /// follow each read of the publications.
     pub(super) async fn absorb_concurrent_ddl(&mut self, sql: &Sql) -> Result<(), Fault> {
         let names: HashMap<_, _> =
@@ -42,9 +42,23 @@ impl SourceObjects {
             !published.contains_key(&table.oid) && (has_all || now.get(&table.oid) != Some(&*table))
         });
         let gone: BTreeSet<_> = gone.map(|(name, _)| name).collect();
-        self.tables.remove(|name| gone.contains(name));
+        let tables = &mut self.plan.tables;
+        let matched = gone.iter().filter(|name| !tables.names_explicitly(name));
+        let matched: BTreeSet<_> = matched.collect();
+        if !matched.is_empty() {
+            tables.remove(|name| matched.contains(name));
+        }
+
+        let is_managed = self.publications.managed;
         for publication in &mut self.publications.list {
-            publication.plan.tables.retain(|table| !gone.contains(&table.name));
+            publication.plan.tables.retain_mut(|table| {
+                if !gone.contains(&table.name) {
+                    return true;
+                }
+                // A listed table stays in the plan like one that does not exist.
+                table.oid = TableOid::INVALID;
+                table.named && (is_managed || table.is_essential)
+            });
         }
         Ok(())
     }

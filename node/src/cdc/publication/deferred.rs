@@ -3,10 +3,9 @@
 use tidewire_cdc::checks::assess::TableProblemKind;
 use tidewire_cdc::replication::publish::PublishTable;
 use tidewire_cdc::stream::snapshot::UnpublishedTable;
-use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_postgres::{Sql, snapshot};
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::{Fault, TableOid};
+use tidewire_shared::{Fault, FaultKind, TableOid};
 
 use super::SourceObjects;
 
@@ -23,129 +22,87 @@ const UNSAFE: &[TableProblemKind] = &[
     TableProblemKind::Unfilterable,
 ];
 
-/// Tables that are locked, belong to another role, or have no key yet, as during a restore.
-#[derive(Clone, Debug, Default)]
-pub(super) struct DeferredTables {
-    tables: Vec<(PublishTable, Fault)>,
-}
-
-/// Returns the new, unsafe tables that only match a pattern. They are deferred because they may get
-/// a key later.
+/// Returns the new, unsafe tables that the task can continue without. They are deferred because
+/// they may get a key later.
 pub(super) fn deferrable<'a>(
     new: &[PublishTable],
     unsafe_tables: impl IntoIterator<Item = &'a (TableName, Fault)>,
-) -> Vec<(PublishTable, Fault)> {
-    let mut tables = with_faults(new, unsafe_tables);
-    tables.retain(|(table, _)| !table.named);
-    tables
+) -> Vec<UnpublishedTable> {
+    with_faults(new.iter().filter(|table| !table.is_essential), unsafe_tables)
 }
 
 /// Returns those of `tables` that have an error, each with its first one.
-fn with_faults<'a>(
-    tables: &[PublishTable],
-    faults: impl IntoIterator<Item = &'a (TableName, Fault)>,
-) -> Vec<(PublishTable, Fault)> {
+fn with_faults<'t, 'f>(
+    tables: impl IntoIterator<Item = &'t PublishTable>,
+    faults: impl IntoIterator<Item = &'f (TableName, Fault)>,
+) -> Vec<UnpublishedTable> {
     let faults: Vec<_> = faults.into_iter().collect();
     let mut failed = Vec::new();
     for table in tables {
         if let Some((_, fault)) = faults.iter().find(|(name, _)| *name == table.name) {
-            failed.push((table.clone(), fault.clone()));
+            failed.push(unpublished(table, fault.clone()));
         }
     }
     failed
 }
 
-fn unpublished(table: &PublishTable, fault: &Fault) -> UnpublishedTable {
-    UnpublishedTable { oid: table.oid, name: table.name.clone(), fault: fault.clone() }
-}
-
-impl DeferredTables {
-    /// Returns whether a table or one of its partition ancestors is deferred.
-    pub(super) fn contains(&self, listed: &ListedTable) -> bool {
-        let is_deferred = |oid: &TableOid| self.tables.iter().any(|(table, _)| table.oid == *oid);
-        is_deferred(&listed.oid) || listed.ancestors.iter().any(is_deferred)
-    }
-
-    pub(super) fn has_name(&self, name: &TableName) -> bool {
-        self.tables.iter().any(|(table, _)| table.name == *name)
-    }
+fn unpublished(table: &PublishTable, fault: Fault) -> UnpublishedTable {
+    UnpublishedTable { oid: table.oid, name: table.name.clone(), fault }
 }
 
 impl SourceObjects {
-    /// Returns the tables that could not be published at startup.
-    pub(crate) fn deferred(&self) -> Vec<UnpublishedTable> {
-        self.deferred.tables.iter().map(|(table, fault)| unpublished(table, fault)).collect()
-    }
-
-    /// Returns the published tables that wait for their topics.
-    pub(crate) fn without_topic(&self) -> Vec<UnpublishedTable> {
-        let waiting =
-            self.publications.observed().flat_map(|observed| &observed.tables).filter_map(
-                |table| {
-                    let topic = self
-                        .missing_topics
-                        .get(self.tables.topic_of(self.tables.rule(&table.name)?)?)?;
-                    Some(UnpublishedTable {
-                        oid: table.oid,
-                        name: table.name.clone(),
-                        fault: topic.fault.clone(),
-                    })
-                },
-            );
-        waiting.collect()
-    }
-
-    /// Returns those of the deferred tables that still exist and cannot be published, with the
-    /// current reason.
-    pub(crate) async fn still_deferred(
-        &self,
-        sql: &mut Sql,
-    ) -> Result<Vec<UnpublishedTable>, Fault> {
-        let tables: Vec<_> = self.deferred.tables.iter().map(|(table, _)| table.clone()).collect();
-        let found = self.blocked_tables(sql, &tables, &[DENIED, UNSAFE].concat()).await?;
-        Ok(found.iter().map(|(table, fault)| unpublished(table, fault)).collect())
-    }
-
-    /// Returns the pattern-matched tables that a startup would defer.
-    pub(crate) async fn would_defer(&self, sql: &mut Sql) -> Result<Vec<TableOid>, Fault> {
-        let mut tables = self.unpublished_tables();
-        tables.retain(|table| !table.named);
-        let found = self.blocked_tables(sql, &tables, &[DENIED, UNSAFE].concat()).await?;
-        Ok(found.iter().map(|(table, _)| table.oid).collect())
-    }
-
-    /// Defers the new tables for which altering the publication would wait or be refused.
-    pub(super) async fn defer_blocked_tables(&mut self, sql: &mut Sql) -> Result<(), Fault> {
+    /// Defers the new tables for which altering the publication would wait or be refused: those
+    /// that are locked, or belong to another role. Once the task has started, it also defers those
+    /// that have no key yet, as during a restore, because stopping would not retain their changes.
+    pub(crate) async fn defer_blocked_tables(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         let new = self.unpublished_tables();
-        let blocked = self.blocked_tables(sql, &new, DENIED).await?;
+        if new.is_empty() {
+            return Ok(());
+        }
+        let named: Vec<_> = new.iter().map(|table| (table.oid, &table.name)).collect();
+        let mut faults = snapshot::lock_faults(sql, &named).await?;
+
+        let mut unlocked: Vec<_> = new.iter().map(|table| table.name.clone()).collect();
+        unlocked.retain(|name| faults.iter().all(|(locked, _)| locked != name));
+        let problems = self.selection.assess(sql, &unlocked, Vec::new()).await?;
+        faults.extend(problems.faults(DENIED));
+        if let Some((stored, changes)) = self.stored.as_ref().zip(self.publications.list.first()) {
+            let planned = changes.plan.by_name();
+            faults.extend(problems.faults(UNSAFE).into_iter().filter(|(name, _)| {
+                planned.get(name).is_some_and(|table| !stored.known.contains_key(&table.oid))
+            }));
+        }
+
+        let blocked = with_faults(&new, &faults);
         if blocked.is_empty() { Ok(()) } else { self.defer_tables(sql, blocked).await }
     }
 
-    /// Defers tables that cannot be published yet and resolves the remaining ones again.
+    /// Defers tables that cannot be published yet, and plans the remaining ones again.
     pub(super) async fn defer_tables(
         &mut self,
         sql: &mut Sql,
-        tables: Vec<(PublishTable, Fault)>,
+        tables: Vec<UnpublishedTable>,
     ) -> Result<(), Fault> {
-        self.deferred.tables.extend(tables);
-        self.resolve(sql).await
+        self.deferred.extend(tables);
+        self.make_plan(sql).await
     }
 
-    /// Returns those of `tables` that are locked or have one of these problems, each with the
-    /// reason.
-    async fn blocked_tables(
-        &self,
-        sql: &mut Sql,
-        tables: &[PublishTable],
-        kinds: &[TableProblemKind],
-    ) -> Result<Vec<(PublishTable, Fault)>, Fault> {
-        let named: Vec<_> = tables.iter().map(|table| (table.oid, &table.name)).collect();
-        let mut faults = snapshot::lock_faults(sql, &named).await?;
-
-        let mut unlocked: Vec<_> = tables.iter().map(|table| table.name.clone()).collect();
-        unlocked.retain(|name| faults.iter().all(|(locked, _)| locked != name));
-        faults.extend(self.selection.assess(sql, &unlocked, Vec::new()).await?.faults(kinds));
-        Ok(with_faults(tables, &faults))
+    /// Returns those of the `added` tables that have left the publications, although the task still
+    /// counts them among its tables. They wait until their departure is stored, because only a table
+    /// that joins gets a snapshot for the changes that it has missed.
+    pub(super) fn returning_tables(&self, added: &[PublishTable]) -> Vec<UnpublishedTable> {
+        let is_known = |table: &&PublishTable| {
+            self.stored.as_ref().is_some_and(|stored| stored.known.contains_key(&table.oid))
+                || self.earlier.table(table.oid).is_some()
+        };
+        let returning =
+            added.iter().filter(is_known).filter(|table| !self.publications.publishes(&table.name));
+        let waiting = returning.map(|table| {
+            let message = "has just left the publication";
+            let fault = Fault::new(FaultKind::SourceBusy, format!("table {}", table.name), message);
+            unpublished(table, fault.remedy("no action is needed; the table joins again by itself"))
+        });
+        waiting.collect()
     }
 
     /// Returns those of `tables` whose updates and deletes must not be published, each with the

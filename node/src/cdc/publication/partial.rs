@@ -2,37 +2,48 @@
 //! externally.
 
 use tidewire_cdc::replication::reconnect::ExpectedPublication;
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{Sql, publication};
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
 use super::Publications;
 
+/// Returns an error if a managed publication of `set` has an unplanned row filter or column list on
+/// one of these tables, which the stream itself does not reveal.
+pub(crate) async fn detect_external_filter(
+    sql: &Sql,
+    set: &TableSet,
+    tables: &[TableOid],
+) -> Result<Option<Fault>, Fault> {
+    if !set.is_managed {
+        return Ok(None);
+    }
+    let narrowed = publication::filtered_tables(sql, &set.publication_names(), tables).await?;
+    Ok(narrowed.iter().find_map(|(publication, table)| {
+        let (_, plan) = set.publications.iter().find(|(name, _)| name == publication)?;
+        plan.narrowed_in(std::slice::from_ref(table)).map(external_filter)
+    }))
+}
+
+/// The error is retryable, so that the next startup reports the gap and its remedy.
+fn external_filter(table: &TableName) -> Fault {
+    let message = "is only partly published because the publication was altered outside Tidewire";
+    Fault::new(FaultKind::SourceBusy, format!("table {table}"), message)
+        .remedy("no action is needed yet; the task restarts and checks the publication")
+}
+
 impl Publications {
-    /// Returns an error if a managed publication has an unplanned row filter or column list on one
-    /// of these tables, which the stream itself does not reveal. The error is retryable, so that
-    /// the next startup reports the gap and its remedy.
-    pub(crate) async fn detect_external_filter(
-        &self,
-        sql: &Sql,
-        tables: &[TableOid],
-    ) -> Result<Option<Fault>, Fault> {
+    /// Like [`detect_external_filter`], for all tables as they were last read.
+    pub(crate) fn external_filter(&self) -> Option<Fault> {
         if !self.managed {
-            return Ok(None);
+            return None;
         }
-        let narrowed = publication::filtered_tables(sql, &self.names(), tables).await?;
-        let mut unplanned = narrowed.into_iter().filter(|(name, table)| {
-            let mut matching = self.list.iter().filter(|publication| publication.name == *name);
-            matching.any(|publication| {
-                publication.plan.narrowed_in(std::slice::from_ref(table)).is_some()
-            })
-        });
-        Ok(unplanned.next().map(|(_, table)| {
-            let message =
-                "is only partly published because the publication was altered outside Tidewire";
-            Fault::new(FaultKind::SourceBusy, format!("table {}", table.name), message)
-                .remedy("no action is needed yet; the task restarts and checks the publication")
-        }))
+        self.list.iter().find_map(|publication| {
+            let (plan, _) = publication.aligned.as_ref()?;
+            plan.narrowed_in(&publication.observed.as_ref()?.tables).map(external_filter)
+        })
     }
 
     /// Extends the remedy of a publication gap with the operations, rows or columns that are still

@@ -20,6 +20,8 @@ use tidewire_postgres::{Sql, publication, publication_mark, server};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Acknowledgement, Fault, Lsn, PgPosition, PublicationMark, TableOid};
 
+use tidewire_supervisor::fault_point;
+
 use super::change::{self, PublicationChange};
 use crate::cdc::selection::TableSelection;
 
@@ -30,6 +32,10 @@ pub(crate) struct Publications {
     pub(super) list: Vec<Publication>,
     /// The shard's stored position, including its publication marks. `None` at the first start.
     pub(super) stored: Option<PgPosition>,
+    /// An LSN before which the publications have had no gap.
+    pub(crate) checked_until: Lsn,
+    /// Whether a table needs a publication that the stream was not opened with.
+    pub(crate) lacks_publication: bool,
     /// What the user has accepted by resuming the task.
     pub(super) acknowledged: Vec<Acknowledgement>,
     /// Whether the shard continues after a gap that the user has accepted.
@@ -43,8 +49,11 @@ pub(crate) struct Publications {
 pub(super) struct Publication {
     pub(super) name: String,
     pub(super) plan: PublicationPlan,
-    /// Its last observed state, which the monitor uses as the baseline.
+    /// Its last observed state.
     pub(super) observed: Option<PublicationFacts>,
+    /// Its plan and its state when they were last known to match, unless the task has altered it
+    /// since.
+    pub(super) aligned: Option<(PublicationPlan, PublicationFacts)>,
     /// Its catalog rows when it was last verified to have no gap.
     pub(super) mark: Option<PublicationMark>,
 }
@@ -56,12 +65,15 @@ impl Publications {
             name: name.clone(),
             plan: plan.clone(),
             observed: None,
+            aligned: None,
             mark: None,
         });
         Self {
             managed: selection.is_managed(),
             list: unread.collect(),
             stored: None,
+            checked_until: Lsn::ZERO,
+            lacks_publication: false,
             acknowledged: Vec::new(),
             has_accepted_gap: false,
             log_lines: Vec::new(),
@@ -69,10 +81,31 @@ impl Publications {
     }
 
     pub(super) fn set_plans(&mut self, plans: PublicationPlans) {
+        let has_inserts = plans.inserts.as_ref().is_some_and(|plan| !plan.tables.is_empty());
+        self.lacks_publication = has_inserts && self.list.len() == 1;
         let plans = std::iter::once(plans.changes).chain(plans.inserts);
         for (publication, plan) in self.list.iter_mut().zip(plans) {
             publication.plan = plan;
         }
+    }
+
+    /// Notes that the publications match their plans, as they were last read.
+    pub(crate) fn note_aligned(&mut self) {
+        if self.is_unchanged() {
+            return;
+        }
+        for Publication { plan, observed, aligned, .. } in &mut self.list {
+            *aligned = observed.as_ref().map(|observed| (plan.clone(), observed.clone()));
+        }
+    }
+
+    /// Whether the plans and the publications are as at the last [`Self::note_aligned`].
+    pub(super) fn is_unchanged(&self) -> bool {
+        self.list.iter().all(|Publication { plan, observed, aligned, .. }| {
+            aligned.as_ref().is_some_and(|(aligned_plan, aligned_state)| {
+                aligned_plan == plan && Some(aligned_state) == observed.as_ref()
+            })
+        })
     }
 
     /// The tables of all plans.
@@ -115,19 +148,22 @@ impl Publications {
         }
         let published = self.observed().flat_map(|observed| &observed.tables);
         let published = published.map(|table| (table.name.clone(), table.oid)).collect();
+        self.list.iter_mut().for_each(|publication| publication.aligned = None);
         change::apply(sql, changes, &published).await?;
+        fault_point::reach("after_publication_change");
         let at = server::flush_lsn(sql).await?;
         self.log_lines.extend(changes.iter().flat_map(|change| change.log_lines(at)));
         Ok(())
     }
 
     /// Sets the stored position, from which publication gaps are detected.
-    pub(crate) fn set_position(&mut self, position: &PgPosition) {
+    pub(super) fn set_position(&mut self, position: &PgPosition) {
+        self.checked_until = position.lsn;
         self.stored = Some(position.clone());
     }
 
     /// Returns the LSN from which the shard started, or zero at its first start.
-    pub(crate) fn start_lsn(&self) -> Lsn {
+    fn start_lsn(&self) -> Lsn {
         self.stored.as_ref().map_or(Lsn::ZERO, |stored| stored.lsn)
     }
 
@@ -142,10 +178,10 @@ impl Publications {
     }
 
     /// Reads a new mark of the publication with index `at`, and checks it for a gap against the
-    /// last mark: that of this startup, or else the one in the stored position.
+    /// last mark: that of this pipeline, or else the one in the stored position.
     async fn update_mark(&mut self, sql: &Sql, at: usize) -> Result<(), Fault> {
         let Some(publication) = self.list.get(at) else { return Ok(()) };
-        let Publication { name, plan, observed: Some(observed), mark } = publication else {
+        let Publication { name, plan, observed: Some(observed), mark, .. } = publication else {
             return Ok(());
         };
         let snapshot = publication_mark::fetch(sql, observed, plan, self.managed).await?;
@@ -211,7 +247,7 @@ impl Publications {
                 expected.verify(Some(self.start_lsn()))?;
             }
         }
-        let fault = rows.fault(&gap, self.start_lsn(), server.flush_lsn);
+        let fault = rows.fault(&gap, self.checked_until, server.flush_lsn);
         let named = self.list.iter().find(|publication| publication.name == rows.publication);
         Err(self.with_ongoing_omissions(
             fault,
@@ -227,6 +263,24 @@ impl Publications {
                 publication.observed.is_some() || !publication.plan.tables.is_empty()
             });
         }
+    }
+
+    /// Keeps those of `names` that the comments of managed publications record. Keeps all of them
+    /// if the publication is the user's.
+    pub(crate) async fn retain_recorded(
+        &self,
+        sql: &Sql,
+        names: &mut Vec<TableName>,
+    ) -> Result<(), Fault> {
+        if !self.managed || names.is_empty() {
+            return Ok(());
+        }
+        let mut comments = Vec::new();
+        for name in self.names() {
+            comments.extend(publication::note(sql, name).await?);
+        }
+        names.retain(|name| comments.iter().any(|comment| comment.records(name)));
+        Ok(())
     }
 
     /// Returns whether a publication contained the table when it was last read.
@@ -247,6 +301,11 @@ impl Publications {
             actual: publication.observed.as_ref(),
         });
         expected.collect()
+    }
+
+    /// Fails unless the publications have all planned tables and operations.
+    pub(crate) fn verify(&self) -> Result<(), Fault> {
+        self.expected().iter().try_for_each(|publication| publication.verify(None))
     }
 
     pub(crate) fn fingerprint(&self, server: &ServerFacts) -> DecodingFingerprint {

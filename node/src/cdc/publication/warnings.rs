@@ -11,8 +11,10 @@ use crate::cdc::selection::TableProblems;
 impl SourceObjects {
     /// Assesses the tables whose replica identity may no longer be sufficient.
     pub(crate) async fn identity_problems(&self, sql: &mut Sql) -> Result<TableProblems, Fault> {
-        let tables =
-            self.tables.iter().filter(|(_, rule)| rule.operations.update || rule.operations.delete);
+        let tables = self
+            .tables()
+            .iter()
+            .filter(|(_, rule)| rule.operations.update || rule.operations.delete);
         let names: Vec<_> = tables.map(|(name, _)| name.clone()).collect();
         let doubtful: Vec<_> =
             assessment::with_doubtful_identity(sql, &names).await?.into_iter().collect();
@@ -29,13 +31,13 @@ impl SourceObjects {
     /// Returns partitions whose column positions differ from their root's, so that the server may
     /// mix up their values.
     pub(crate) async fn shifted_partitions(&self, sql: &Sql) -> Result<Vec<TableName>, Fault> {
-        let names: Vec<_> = self.tables.names().cloned().collect();
+        let names: Vec<_> = self.tables().names().cloned().collect();
         precheck::shifted_partitions(sql, &names).await
     }
 
     /// Descendants of the task's tables whose changes it does not receive.
     pub(crate) async fn uncaptured_children(&self, sql: &Sql) -> Result<Vec<ChildTable>, Fault> {
-        let names: Vec<_> = self.tables.names().cloned().collect();
+        let names: Vec<_> = self.tables().names().cloned().collect();
         let mut children = inheritance::uncaptured_children(sql, &names).await?;
         // A new child that matches a pattern is about to be published.
         children.retain(|child| {

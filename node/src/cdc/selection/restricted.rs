@@ -1,14 +1,13 @@
 //! Keeps the tables out of a listing that DDL has put under a less restrictive name, and the
 //! copies of restricted tables.
 
+use tidewire_cdc::checks::plan::TableListing;
 use tidewire_cdc::stream::catalog::{RestrictionReview, has_restrictions};
-use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::documents::spec::ObjectRule;
-use tidewire_shared::status::problem::{self, ProblemKind};
-use tidewire_shared::{Fault, Problem, TablePositions};
+use tidewire_shared::{Fault, TablePositions};
 
-use super::{TableListing, TableSelection};
+use super::TableSelection;
 
 impl TableSelection {
     /// Compares the tables with the restrictions that the task has `stored`, and takes those that
@@ -44,26 +43,5 @@ impl TableSelection {
         });
         listing.restrictions = reviewed;
         Ok(())
-    }
-}
-
-impl TableListing {
-    /// Returns the problems of the partitions that are delivered without their root's restriction.
-    pub(crate) fn exposed_partitions(&self) -> Vec<Problem> {
-        let exposed = self.restrictions.exposed_partitions.iter();
-        let faults = exposed.map(|(name, fault)| (name.to_string(), fault.clone()));
-        problem::of_tables(ProblemKind::ColumnExposed, faults)
-    }
-
-    /// Returns the tables that wait because the document restricts a former name or an original.
-    pub(crate) fn restricted_tables(&self) -> Vec<UnpublishedTable> {
-        let waiting = self.restrictions.waiting.iter();
-        waiting
-            .map(|(oid, (name, fault))| UnpublishedTable {
-                oid: *oid,
-                name: name.clone(),
-                fault: fault.clone(),
-            })
-            .collect()
     }
 }

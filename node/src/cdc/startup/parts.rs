@@ -5,15 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_cdc::replication::progress::CdcProgress;
-use tidewire_cdc::stream::catalog::compare_rule;
 use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
 use tidewire_cdc::stream::encode::{
-    DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, EncoderOutput, FoundRecords, TopicLimits,
+    DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, EncoderOutput, FoundRecords,
 };
-use tidewire_cdc::stream::snapshot::{AcceptedGaps, Changelogs, StatusBoard, TableRoster};
+use tidewire_cdc::stream::snapshot::StatusBoard;
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::changelog;
-use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_cdc::tables::table_state::TableStates;
 use tidewire_delivery::startup::StreamStart;
 use tidewire_delivery::throttle::ShardThrottle;
 use tidewire_kafka::{Idempotence, TopicIdentityChecker};
@@ -22,14 +20,12 @@ use tidewire_postgres::heartbeat::{HeartbeatMethod, SourceHeartbeats};
 use tidewire_postgres::replication::TimelineGuard;
 use tidewire_registry::RegistryClient;
 use tidewire_shared::documents::spec::{
-    BadRecord, Delivery, HeartbeatMode, Limits, OnDrift, PartitionPolicy, PostgresTask,
-    UnchangedValues, UnpublishableTables,
+    BadRecord, Delivery, HeartbeatMode, OnDrift, PostgresTask, UnchangedValues,
 };
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TablePositions};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::policy;
 use super::source::OpenStream;
 use crate::cdc::backfill::{Backfills, TableStatus};
 use crate::cdc::catch_up;
@@ -40,19 +36,20 @@ use crate::cdc::pipeline::{
     HeartbeatWriter, PipelineFinish, PostgresParts, TaskEncoder, TruncateHandler, ValueFetcher,
 };
 use crate::cdc::state::{OtherTasks, ShardContext};
+use crate::cdc::tables::{OwnedTables, TableSetLink, TableSetOutlet, TopicResolver, policy};
 use crate::cdc::verify::TruncateReader;
 use crate::lease::Lease;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::periodic::PeriodicPart;
 use crate::runtime::pool::BatchPool;
-use crate::runtime::target::{SinkTopic, TargetSide, step_out_of_order};
+use crate::runtime::target::{SinkTopic, TargetSide};
 
 /// Assembles the decoder, the encoder, the delivery and the monitors.
 pub(super) struct CdcPipelineBuilder<'a> {
     pub(super) task: &'a PostgresTask,
-    pub(super) tables: TaskTables,
-    pub(super) topic_limits: BTreeMap<String, TopicLimits>,
+    /// The tables that the stream starts with.
+    pub(super) set: Arc<TableSet>,
     pub(super) start: StreamStart<PgPosition>,
     pub(super) context: ShardContext,
     pub(super) other_tasks: OtherTasks,
@@ -64,6 +61,7 @@ impl CdcPipelineBuilder<'_> {
         self,
         mut target: TargetSide,
         stream: OpenStream,
+        resolver: TopicResolver,
         found: FoundRecords,
         lease: Lease,
     ) -> Result<PostgresParts, Fault> {
@@ -78,16 +76,18 @@ impl CdcPipelineBuilder<'_> {
         let sink =
             target.sink(start.claim.serial, &topics, task.delivery, telemetry, lease, kill).await?;
 
-        let (table_positions, tables) = self.table_state(&stream, &target);
+        let (table_positions, tables) = self.table_state();
+        let (outlet, sets) = TableSetOutlet::new(Arc::clone(&self.set));
+        let target_monitor = self.target_monitor(&target)?;
         let progress =
             CdcProgress::resume(&start.claim, start.params, stream.confirmed, Duration::ZERO)?
-                .with_publications(stream.objects.publications.marks())
+                .with_publications(Arc::clone(&self.set.marks))
                 .with_tables(Arc::clone(&table_positions));
         let is_exact = task.delivery == Delivery::ExactlyOnce;
         let confirmable = progress.confirmable();
 
         let finish = self.finish(&stream);
-        let heartbeat = self.heartbeat(&stream, stream_lsn_rx, finish.finishing.clone());
+        let heartbeat = self.heartbeat(&stream, stream_lsn_rx.clone(), finish.finishing.clone());
         let heartbeat_request =
             heartbeat.as_ref().map(|writer| Arc::clone(&writer.heartbeats.requested));
         let encoder = self.encoder(stream.server_version.clone(), found)?;
@@ -109,7 +109,8 @@ impl CdcPipelineBuilder<'_> {
             persisted: if is_exact { confirmable } else { stream.confirmed },
             schema_topic,
             awaited_commit: Arc::clone(&truncates.awaited_commit),
-            topics: self.tables.topics().to_vec(),
+            topics: Arc::clone(&self.set.topics),
+            watched_pins: target_monitor.pins.clone(),
         });
 
         let throttle = ShardThrottle::new(&task.limits, 1);
@@ -120,8 +121,9 @@ impl CdcPipelineBuilder<'_> {
             .map(|standby| TimelineGuard::new(standby, start.params.timeline));
         Ok(PostgresParts {
             context: context.clone(),
-            fetcher: self.fetcher(&stream, &options, heartbeat_request.clone()),
+            fetcher: self.fetcher(&stream, &options, &sets, heartbeat_request.clone()),
             decoder: ChangeDecoder::new(options),
+            sets,
             truncates,
             finish,
             heartbeat,
@@ -140,19 +142,22 @@ impl CdcPipelineBuilder<'_> {
                 owner: stream.owner,
                 standby: stream.standby,
                 task: PostgresTask::clone(task),
-                changelogs: stream.changelogs,
                 feedback: stream.feedback,
                 target: target.settings.clone(),
-                topics: self.tables.topics().iter().cloned().collect(),
-                objects: stream.objects,
-                task_tables: stream.task_tables,
                 tables,
                 end: source_end,
-                other_tasks: self.other_tasks.clone(),
                 heartbeat_request,
                 context: context.clone(),
             },
-            target_monitor: self.target_monitor(&target)?,
+            owned_tables: OwnedTables {
+                objects: stream.objects,
+                topics: resolver,
+                outlet,
+                claim: start.claim.position.clone(),
+                idempotence: target.idempotence,
+                stream_lsn: stream_lsn_rx,
+            },
+            target_monitor,
             pool,
             delivery: DeliveryParts {
                 route_writer,
@@ -174,62 +179,17 @@ impl CdcPipelineBuilder<'_> {
     }
 
     /// Determines which tables have joined or need a snapshot, and starts reporting them.
-    fn table_state(
-        &self,
-        stream: &OpenStream,
-        target: &TargetSide,
-    ) -> (Arc<TablePositions>, TableStatus) {
+    fn table_state(&self) -> (Arc<TablePositions>, TableStatus) {
         let claim = &self.start.claim.position;
-        let roster = TableRoster { tables: &stream.task_tables, mode: self.task.snapshot.mode };
-        let mut positions = TableStates::new(roster.resume(
-            claim,
-            &stream.snapshot_requests,
-            &stream.repair_requests,
-        ));
-        positions.change_restrictions(&stream.objects.restriction_changes);
-
-        let adopted =
-            target.provenance.topics.iter().filter(|(_, topic)| !topic.first_offsets.is_empty());
-        let changelogs = Changelogs {
-            snapshot: self.task.snapshot,
-            eligible: &stream.changelogs,
-            before: &claim.tables.clone().unwrap_or_default(),
-            topics: &self.start.claim.topics,
-            adopted_topics: &adopted.map(|(name, _)| name.as_str()).collect(),
-        };
-        changelogs.update(roster.tables, &mut positions);
-        roster.note_collisions(&self.tables.collisions(), &mut positions);
-        for table in roster.tables {
-            if let Some(rule) = self.tables.rule(&table.name) {
-                compare_rule(table.oid, rule, &mut positions);
-            }
-        }
-
-        let names = stream.objects.publications.published();
+        let mut positions = self.set.resume(claim);
         for (table, message) in positions.take_new_warnings() {
-            if let Some(name) = names.get(&table) {
+            if let Some(name) = self.set.names.get(&table) {
                 self.context.telemetry.log.notice(format!("table {name}: {message}"));
             }
         }
 
-        let gaps = AcceptedGaps {
-            topics: &self.start.claim.topics,
-            spreads_records: self.task.partition != PartitionPolicy::AllToPartition0,
-            has_publication_gap: stream.objects.publications.has_accepted_gap,
-            can_repair: self.task.delivery == Delivery::ExactlyOnce,
-        };
-        gaps.warn(roster.tables, &mut positions);
         let positions = Arc::clone(positions.stored());
-        let waiting = [stream.objects.deferred(), stream.objects.without_topic()].concat();
-        let mut board = StatusBoard::new(roster, waiting, Arc::clone(&positions));
-        board.left_out.clone_from(&stream.objects.left_out);
-        board.restricted.clone_from(&stream.objects.restricted);
-        // List the former tables of the task's topics as left out only with `leave_out`. Without
-        // that setting, users expect every listed table to be on its way to streaming.
-        if self.task.unpublishable_tables == UnpublishableTables::LeaveOut {
-            board.listed_topics = self.tables.topics().to_vec();
-        }
-        board.can_repair = gaps.can_repair;
+        let board = StatusBoard::new(self.task, Arc::clone(&self.set), Arc::clone(&positions));
         (positions, TableStatus::new(board, claim, self.context.telemetry.clone()))
     }
 
@@ -240,22 +200,14 @@ impl CdcPipelineBuilder<'_> {
         heartbeat_request: Option<Arc<Notify>>,
         status: TableStatus,
     ) -> Backfills {
-        let task = self.task;
-        // The lower of the two rates applies. A rate of 0 means no limit.
-        let rates = [task.snapshot.rows_per_second, Some(task.limits.rows_per_second)];
-        let rows_per_second = rates.into_iter().flatten().filter(|rate| *rate > 0).min();
         Backfills {
             source: stream.source.clone(),
-            objects: Arc::clone(&stream.objects),
-            task_tables: Arc::clone(&stream.task_tables),
-            task: task.clone(),
             target: target.settings.clone(),
             context: self.context.clone(),
             other_tasks: self.other_tasks.clone(),
-            topics: self.start.claim.topics.clone(),
             owner: stream.owner.clone(),
-            limits: Limits { rows_per_second: rows_per_second.unwrap_or(0), ..task.limits },
             charset: stream.charset.clone(),
+            verify_interval: self.task.snapshot.verify_interval.map(|interval| interval.duration()),
             must_reconnect: stream.must_reconnect,
             feedback: stream.feedback.clone(),
             heartbeat_request,
@@ -266,8 +218,7 @@ impl CdcPipelineBuilder<'_> {
     fn truncates(&self, stream: &OpenStream, target: &TargetSide) -> TruncateHandler {
         let reader = TruncateReader {
             task: self.task.clone(),
-            rules: self.tables.clone(),
-            names: stream.objects.publications.published(),
+            set: Arc::clone(&self.set),
             owner: stream.owner.clone(),
             target: target.settings.clone(),
         };
@@ -292,7 +243,7 @@ impl CdcPipelineBuilder<'_> {
     }
 
     fn sink_topics(&self) -> Vec<SinkTopic> {
-        let topics = self.tables.topics().iter();
+        let topics = self.set.rules.topics().iter();
         topics.map(|name| SinkTopic { name: name.clone(), compression: None }).collect()
     }
 
@@ -310,13 +261,14 @@ impl CdcPipelineBuilder<'_> {
         &self,
         stream: &OpenStream,
         options: &DecoderOptions,
+        sets: &TableSetLink,
         heartbeat_request: Option<Arc<Notify>>,
     ) -> Option<ValueFetcher> {
         options.fetches_values.then(|| {
             ValueFetcher::new(
                 options,
                 stream.source.clone(),
-                stream.objects.publications.names().into_iter().map(str::to_owned).collect(),
+                sets.clone(),
                 stream.feedback.clone(),
                 heartbeat_request,
                 self.context.telemetry.clone(),
@@ -330,7 +282,7 @@ impl CdcPipelineBuilder<'_> {
         encoder: &Encoder,
         tables: Arc<TablePositions>,
     ) -> DecoderOptions {
-        let mut options = DecoderOptions::new(self.tables.clone(), self.start.params.from);
+        let mut options = DecoderOptions::new(TableSet::clone(&self.set), self.start.params.from);
         options.hold = encoder.needs_transaction_size() || self.task.atomic;
         options.splits_key_changes = encoder.splits_key_changes();
         options.fetches_values = self.task.source.unchanged_values == UnchangedValues::Fetch;
@@ -350,13 +302,7 @@ impl CdcPipelineBuilder<'_> {
 
         options.table_positions = tables;
         options.heartbeat.clone_from(&stream.heartbeat);
-        options.names = stream.objects.publications.published();
-        options.hypertables.clone_from(&stream.hypertables);
-        let keys = stream.objects.keys().iter();
-        options.keys = keys.map(|(oid, keys)| (*oid, keys.unique.clone())).collect();
-        options.types.clone_from(&stream.types);
         options.charset.clone_from(&stream.charset);
-        options.catalog_lsn = stream.catalog_lsn;
         options.announces_schemas = self.task.schema_changes.is_some();
 
         let position = &self.start.claim.position;
@@ -377,15 +323,11 @@ impl CdcPipelineBuilder<'_> {
         options.messages = messages.and_then(|messages| {
             Some((messages.clone(), self.topic_index(&messages.topic)?.try_into().ok()?))
         });
-
-        let (rows, bytes) = ShardThrottle::new(&self.task.limits, 1).batch_limits();
-        options.batch_changes = cap_batch_size(options.batch_changes, rows);
-        options.batch_bytes = cap_batch_size(options.batch_bytes, bytes);
         options
     }
 
     fn topic_index(&self, name: &str) -> Option<usize> {
-        self.tables.topics().iter().position(|topic| topic == name)
+        self.set.rules.topics().iter().position(|topic| topic == name)
     }
 
     fn dead_letters(&self) -> Option<DeadLetterTopic> {
@@ -401,14 +343,7 @@ impl CdcPipelineBuilder<'_> {
         found_records: FoundRecords,
     ) -> Result<Encoder, Fault> {
         let task = self.task;
-        let pins: BTreeMap<_, _> =
-            self.start.claim.topics.iter().map(|pin| (&pin.name, pin.partitions)).collect();
-        let topics = self.tables.topics();
-        let partitions =
-            topics.iter().map(|name| pins.get(name).copied().ok_or_else(step_out_of_order));
-        let topic_limits = topics
-            .iter()
-            .map(|name| self.topic_limits.get(name).copied().ok_or_else(step_out_of_order));
+        let topics = &self.set.topics;
         let mut format = task.format.clone();
         format.debezium.topic_prefix.get_or_insert_with(|| task.name.to_string());
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -420,13 +355,13 @@ impl CdcPipelineBuilder<'_> {
             partition: task.partition,
             key_change: task.key_change,
             snapshot_marker: task.snapshot.marker,
-            partitions: partitions.collect::<Result<_, _>>()?,
+            partitions: topics.iter().map(|topic| topic.pin.partitions).collect(),
             record_bytes: task.limits.record_bytes.0,
             next_ordinal: self.start.claim.position.next_ordinal,
             dead_letters: self.dead_letters(),
             context: EncodeContext {
-                tables: self.tables.clone(),
-                topic_limits: topic_limits.collect::<Result<_, _>>()?,
+                tables: self.set.rules.clone(),
+                topic_limits: topics.iter().map(|topic| topic.limits).collect(),
                 // Ignore `alreadyDelivered` after a rewind: the user expects the changes again, and
                 // LSNs may repeat.
                 already_delivered: if self.start.claim.position.incarnation == 0 {
@@ -453,7 +388,7 @@ impl CdcPipelineBuilder<'_> {
             .as_deref()
             .map(RegistryClient::new)
             .transpose()?;
-        Ok(TaskEncoder { encoder, registry, topics: self.tables.topics().to_vec() })
+        Ok(TaskEncoder { encoder, registry, set: Arc::clone(&self.set) })
     }
 
     /// Returns the writer of heartbeats, unless they are off.
@@ -484,9 +419,4 @@ impl CdcPipelineBuilder<'_> {
         heartbeats.is_failing = self.context.telemetry.jobs.is_failing(HeartbeatWriter::JOB);
         Some(HeartbeatWriter { heartbeats, finishing })
     }
-}
-
-/// Lowers the batch size `max` to `limit`, if there is one.
-fn cap_batch_size(max: usize, limit: Option<u64>) -> usize {
-    limit.and_then(|limit| usize::try_from(limit).ok()).map_or(max, |limit| max.min(limit))
 }

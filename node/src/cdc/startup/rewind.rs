@@ -89,7 +89,8 @@ impl StoppedCdcShard<'_> {
 
         let mut objects = SourceObjects::new(spec, &assignment.shard);
         let pinned = latest.topics.iter().map(|pin| &pin.name);
-        objects.set_topic_names(TopicNames::resume(spec, Some(&latest.position), pinned));
+        objects.topic_names = TopicNames::resume(spec, Some(&latest.position), pinned);
+        objects.stored = Some(latest.position.tables.clone().unwrap_or_default());
         objects.resolve(&mut rewind.sql).await?;
 
         let mut course = rewind.choose_course(goal, &latest.position, &objects).await?;
@@ -149,7 +150,8 @@ impl SourceRewind<'_> {
         let (server, history) = self.source.history().await?;
         let to = to.unwrap_or(server.flush_lsn);
 
-        let outboxes = objects.task_tables().into_iter().filter(|table| table.is_outbox);
+        let set = objects.table_set();
+        let outboxes = set.tables.iter().filter(|table| table.is_outbox);
         RewindInput {
             newest: latest,
             epoch: self.owner.epoch,
@@ -184,11 +186,7 @@ impl SourceRewind<'_> {
         }
         objects.refresh_and_check(&self.sql).await?;
         if !self.dry_run {
-            objects
-                .publications
-                .expected()
-                .iter()
-                .try_for_each(|publication| publication.verify(None))?;
+            objects.publications.verify()?;
         }
         Ok(found)
     }

@@ -3,33 +3,31 @@
 
 mod slot_steps;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use tidewire_cdc::checks::topic_settings::TableKeys;
 use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::replication::reconnect::{ExpectedSlot, ResumeCheck, other_server};
 use tidewire_cdc::stream::decode::Charset;
 use tidewire_cdc::stream::recovery::ServerUpgrade;
-use tidewire_cdc::stream::snapshot::{TaskTable, loses_changes_of_open_writers};
-use tidewire_cdc::tables::changelog;
+use tidewire_cdc::stream::snapshot::loses_changes_of_open_writers;
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::objects::TopicNames;
-use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_cdc::values::facts::{Hypertable, ServerFacts, TypeFacts};
+use tidewire_cdc::values::facts::ServerFacts;
 use tidewire_delivery::startup::{StartupFact, StreamStart};
 use tidewire_postgres::{
     Feedback, ReplicationClient, SlotServer, SourceConnector, Sql, StreamReader, WritableHost,
-    catalog, heartbeat, hypertables, publication, server, slot,
+    catalog, heartbeat, publication, server, slot,
 };
 use tidewire_shared::documents::spec::{
     Managed, PostgresSource, PostgresTask, SnapshotMode, StartAt, TableName,
 };
-use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, PgPosition, SnapshotRequest, TableOid};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, PgPosition};
 
 use super::primary::Primary;
 use crate::cdc::catch_up;
-use crate::cdc::publication::{MissingTopic, SourceObjects};
+use crate::cdc::publication::SourceObjects;
 use crate::cdc::state::CdcState;
+use crate::cdc::tables::{ResolvedTopics, with_assignment};
 use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::target::step_out_of_order;
 
@@ -40,8 +38,6 @@ pub(super) struct SourceSide {
     wants_messages: bool,
     wants_catch_up: bool,
     snapshot_mode: SnapshotMode,
-    snapshot_requests: Vec<SnapshotRequest>,
-    repair_requests: Vec<SnapshotRequest>,
     owner: SessionOwner,
     objects: SourceObjects,
     slot: String,
@@ -73,30 +69,16 @@ pub(super) struct OpenStream {
     pub(super) reader: StreamReader,
     pub(super) feedback: Feedback,
     pub(super) confirmed: Lsn,
-    /// The tables and publications, which the monitor uses as its baseline.
-    pub(super) objects: Arc<SourceObjects>,
-    /// The result of [`SourceObjects::task_tables`].
-    pub(super) task_tables: Arc<[TaskTable]>,
+    /// The tables and publications, with the set that the stream starts with.
+    pub(super) objects: SourceObjects,
     pub(super) slot: String,
     pub(super) owner: SessionOwner,
     /// The heartbeat table, if one is configured.
     pub(super) heartbeat: Option<TableName>,
     /// `server_version`, like `15.18`.
     pub(super) server_version: String,
-    /// The column types of the published tables, by OID.
-    pub(super) types: HashMap<u32, TypeFacts>,
-    pub(super) hypertables: Vec<Hypertable>,
-    /// The tables that get a changelog.
-    pub(super) changelogs: BTreeSet<TableOid>,
-    /// The end of the WAL when the keys were read.
-    pub(super) catalog_lsn: Lsn,
-
     /// The encoding of the stream's text; `None` for UTF-8.
     pub(super) charset: Option<Charset>,
-    /// Requests to start or cancel snapshots, oldest first.
-    pub(super) snapshot_requests: Vec<SnapshotRequest>,
-    /// Requests to repair tables or dismiss their warnings, oldest first.
-    pub(super) repair_requests: Vec<SnapshotRequest>,
     /// Whether the stream must reconnect after a table has joined.
     pub(super) must_reconnect: bool,
     /// Whether a backlog may be read by SQL.
@@ -122,7 +104,6 @@ impl SourceSide {
 
         Ok(Self {
             objects: SourceObjects::for_assignment(task, assignment),
-            repair_requests: assignment.repair_requests.clone(),
             slot: spec.slot.name(&own),
             publication: spec.publication.name(&own),
             heartbeat: spec.heartbeat.target_table(),
@@ -131,7 +112,6 @@ impl SourceSide {
             wants_messages: task.format.debezium.messages.is_some(),
             wants_catch_up: catch_up::is_wanted(task),
             snapshot_mode: task.snapshot.mode,
-            snapshot_requests: assignment.snapshot_requests.clone(),
             owner,
             source,
             connecting: None,
@@ -154,7 +134,7 @@ impl SourceSide {
 
     /// Sets the shard's stored position.
     pub(super) fn set_position(&mut self, position: &PgPosition) {
-        self.objects.publications.set_position(position);
+        self.objects.set_position(position);
         self.position = Some(position.clone());
     }
 
@@ -187,12 +167,12 @@ impl SourceSide {
     /// managed publications before any later step can fail, so that their changes are retained in
     /// the WAL.
     ///
-    /// Also returns the shard's new position if the server has been upgraded.
+    /// Returns the shard's new position if the server has been upgraded.
     pub(super) async fn resolve(
         &mut self,
         topic_names: TopicNames,
-    ) -> Result<(TaskTables, Option<PgPosition>), Fault> {
-        self.objects.set_topic_names(topic_names);
+    ) -> Result<Option<PgPosition>, Fault> {
+        self.objects.topic_names = topic_names;
         let server = server::facts(self.sql().await?).await?;
         let upgraded =
             match self.position.clone().filter(|position| position.system_id != server.system_id) {
@@ -202,7 +182,7 @@ impl SourceSide {
         let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
         self.objects.resolve(sql).await?;
         self.objects.align(sql).await?;
-        Ok((self.objects.tables().clone(), upgraded))
+        Ok(upgraded)
     }
 
     /// Moves the position to a server that `pg_upgrade` has made. Fails on any other server, before
@@ -243,21 +223,8 @@ impl SourceSide {
         Ok(upgraded)
     }
 
-    /// Reads the unique keys of the task's tables, which need not be published yet.
-    pub(super) async fn keys(&mut self) -> Result<BTreeMap<TableName, TableKeys>, Fault> {
-        let mut tables = catalog::list(self.sql().await?).await?;
-        tables.retain(|table| self.objects.tables().rule(&table.name).is_some());
-        let oids: Vec<_> = tables.iter().map(|table| table.oid).collect();
-        let mut keys = catalog::keys(self.sql().await?, &oids).await?;
-        Ok(tables
-            .into_iter()
-            .filter_map(|table| Some((table.name, keys.remove(&table.oid)?)))
-            .collect())
-    }
-
-    /// Sets the topics whose tables wait, each with the reason.
-    pub(super) fn set_missing_topics(&mut self, topics: BTreeMap<String, MissingTopic>) {
-        self.objects.missing_topics = topics;
+    pub(super) fn objects(&self) -> &SourceObjects {
+        &self.objects
     }
 
     /// Returns and clears the pending task log lines about the source.
@@ -318,7 +285,6 @@ impl SourceSide {
 
         let slot = slot::fetch(slot_server.sql(sql), &self.slot).await?;
         self.objects.refresh_and_check(sql).await?;
-        self.objects.load_keys(sql).await?;
         let verdict = ResumeCheck {
             position,
             server: &facts,
@@ -337,23 +303,28 @@ impl SourceSide {
 
     /// Starts replication.
     pub(super) async fn stream(
-        self,
-        task: &PostgresTask,
+        mut self,
         start: &StreamStart<PgPosition>,
+        topics: &ResolvedTopics,
+        assignment: &ShardAssignment,
     ) -> Result<OpenStream, Fault> {
         let mut client = self.client.ok_or_else(step_out_of_order)?;
         let mut sql = self.sql.ok_or_else(step_out_of_order)?;
 
-        let changelogs = changelogs(task, &self.objects, &mut sql).await?;
-        let tables: Vec<TableOid> = self.objects.publications.published().into_keys().collect();
-        let types = catalog::column_types(&sql, &tables).await?;
-        let hypertables = hypertables::list(&sql).await?;
+        let server = self.server.ok_or_else(step_out_of_order)?;
+        let published = self.objects.publications.published();
+        let set = self.objects.streamed_set(&mut sql, topics, published).await?;
+        self.objects.earlier = Arc::new(TableSet {
+            listed_at: server.flush_lsn,
+            has_accepted_gap: self.objects.publications.has_accepted_gap,
+            ..with_assignment(set, assignment)
+        });
+        self.objects.publications.note_aligned();
         let charset = catalog::charset(&sql).await?;
 
         if let Some(charset) = &charset {
             client.disable_conversion(charset.clone());
         }
-        let server = self.server.ok_or_else(step_out_of_order)?;
         if self.wants_messages {
             client.request_messages();
         }
@@ -372,41 +343,16 @@ impl SourceSide {
             reader,
             feedback,
             confirmed: self.confirmed,
-            task_tables: self.objects.task_tables().into(),
-            objects: Arc::new(self.objects),
+            objects: self.objects,
             slot: self.slot,
             owner: self.owner,
             heartbeat: self.heartbeat,
             server_version: version(server.version_num),
-            types,
-            hypertables,
-            changelogs,
-            catalog_lsn: server.flush_lsn,
-            repair_requests: self.repair_requests,
             charset,
-            snapshot_requests: self.snapshot_requests,
             must_reconnect: loses_changes_of_open_writers(&server),
             may_catch_up,
         })
     }
-}
-
-async fn changelogs(
-    task: &PostgresTask,
-    objects: &SourceObjects,
-    sql: &mut Sql,
-) -> Result<BTreeSet<TableOid>, Fault> {
-    if !changelog::is_enabled(task) {
-        return Ok(BTreeSet::new());
-    }
-    let names = objects.publications.published();
-    let oids: Vec<_> = names.keys().copied().collect();
-    let mut tables = catalog::tables_with_full_identity(sql, &oids).await?;
-    tables.retain(|table| {
-        let rule = names.get(&table.oid).and_then(|name| objects.tables().rule(name));
-        rule.is_some_and(|rule| changelog::applies(task, rule, table))
-    });
-    Ok(tables.iter().map(|table| table.oid).collect())
 }
 
 /// Checks that the SQL and replication connections reached the same system and timeline. One

@@ -80,7 +80,7 @@ impl TableVerification<'_> {
         let may_be_exclusive = !self.has_other_task(&window.topic);
         let mut topic = TopicComparison::new(
             self.task,
-            self.objects.tables(),
+            &self.set.rules,
             window.clone(),
             may_be_exclusive,
             group_size,
@@ -145,8 +145,7 @@ impl TableVerification<'_> {
         // A small table has few rows anyway. A slice's limit on rows would leave only tables of one
         // page, and each other table takes a connection of its own.
         let limits = ChunkLimits { rows: ChunkLimits::default().rows, ..self.chunk_limits() };
-        let mut reader =
-            TableReader::open(&self.source, &self.objects.publications.names()).await?;
+        let mut reader = TableReader::open(&self.source, &self.set.publication_names()).await?;
         for oids in unread.keys().copied().collect::<Vec<_>>().chunks(DEFINITIONS_MAX) {
             let writers = open_writers(reader.sql(), oids).await?;
             let mut tables = reader.find_small(oids, limits).await?;
@@ -202,7 +201,7 @@ impl TableVerification<'_> {
     fn has_rows_across_partitions(&self, topic: &TopicComparison, table: &VerifiedTable) -> bool {
         // Debezium's format has one truncate record for all partitions.
         let has_truncates = self.task.format.debezium.debezium_version.is_some()
-            && self.objects.tables().rule(&table.name).is_some_and(|rule| rule.operations.truncate);
+            && self.set.rules.rule(&table.name).is_some_and(|rule| rule.operations.truncate);
         topic.window.partitions() > 1 && (has_truncates || topic.collector.moves_rows())
     }
 

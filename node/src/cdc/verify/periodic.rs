@@ -240,7 +240,7 @@ impl<'a> ScheduledRun<'a> {
             }
 
             let mut collector = EvidenceCollector {
-                rules: self.input.objects.tables(),
+                rules: &self.input.set.rules,
                 deletes: &mut self.deletes,
                 evidence: &mut evidence,
             };

@@ -12,6 +12,7 @@ use tidewire_cdc::checks::verify::{
     Caveat, ChangelogScope, Correction, DifferingKey, TableEvidence,
 };
 use tidewire_cdc::replication::holder::SessionOwner;
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::table_state::TableFinding;
 use tidewire_kafka::KafkaSettings;
 use tidewire_postgres::SourceConnector;
@@ -25,7 +26,6 @@ use tokio::sync::{Semaphore, oneshot};
 use super::foreign::ForeignRowCheck;
 use super::item_file::{ItemFile, ItemWriter};
 use super::{ComparisonMode, TableVerification, TargetCluster, VerifiedTable, is_comparable};
-use crate::cdc::publication::SourceObjects;
 use crate::runtime::verification::{self, VerificationState};
 
 /// The repairs of a node compare one at a time, which bounds their memory.
@@ -39,7 +39,7 @@ pub(crate) struct RepairInput {
     pub(crate) owner: SessionOwner,
     pub(crate) source: SourceConnector,
     pub(crate) target: KafkaSettings,
-    pub(crate) objects: Arc<SourceObjects>,
+    pub(crate) set: Arc<TableSet>,
     pub(crate) other_topics: Vec<String>,
     pub(crate) encoding: Arc<TablePositions>,
     pub(crate) request: ComparisonRequest,
@@ -47,7 +47,7 @@ pub(crate) struct RepairInput {
 
 impl RepairInput {
     pub(super) fn run<'a>(&'a self, verification: &'a VerificationState) -> TableVerification<'a> {
-        let names = self.objects.publications.published();
+        let names = &self.set.names;
         let tables = self.request.tables.keys().chain(&self.request.doubtful_tables);
         let tables = tables.filter_map(|oid| Some(names.get(oid)?.to_string())).collect();
         TableVerification {
@@ -60,7 +60,7 @@ impl RepairInput {
             request: VerifyTaskRequest { tables, ..VerifyTaskRequest::default() },
             source: self.source.clone(),
             sql: None,
-            objects: Arc::clone(&self.objects),
+            set: Arc::clone(&self.set),
             encoding: Arc::clone(&self.encoding),
             mode: self.request.mode,
             keys: RefCell::default(),
@@ -350,11 +350,11 @@ impl<'a> RepairCollector<'a> {
     }
 
     fn add(&mut self, table: &VerifiedTable, mut difference: DifferingKey) -> Result<(), Fault> {
-        let RepairInput { task, objects, request, .. } = self.input;
+        let RepairInput { task, set, request, .. } = self.input;
         // If the table's rule omits deletes, the topic is meant to keep rows that the table no
         // longer has.
         let is_kept_by_rule = difference.correction.is_for_extra_row()
-            && objects.tables().rule(&table.name).is_some_and(|rule| !rule.operations.delete);
+            && set.rules.rule(&table.name).is_some_and(|rule| !rule.operations.delete);
         let is_ignored =
             difference.correction != Correction::Overwrite && self.restores_only_values(table.oid);
         // After the table's rule has changed, an extra row is not ignored, because it may have

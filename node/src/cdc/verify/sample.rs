@@ -215,12 +215,7 @@ impl ScheduledRun<'_> {
         table: &VerifiedTable,
     ) -> Result<Option<RowDifferences>, Fault> {
         let has_all_rows = self.input.task.source.publication == Managed::Managed
-            && self
-                .input
-                .objects
-                .tables()
-                .rule(&table.name)
-                .is_some_and(|rule| rule.filter.is_none());
+            && self.input.set.rules.rule(&table.name).is_some_and(|rule| rule.filter.is_none());
         let estimate = self.estimate_rows([table].into_iter()).await?.remove(&table.oid);
         if !has_all_rows || estimate <= Some(self.possible_rows(topic, table)?) {
             return Ok(None);

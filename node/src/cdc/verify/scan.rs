@@ -36,7 +36,7 @@ impl TableVerification<'_> {
 
         let format = RowFormat {
             task: self.task,
-            tables: self.objects.tables(),
+            tables: &self.set.rules,
             topic: &window.topic,
             partitions: window.partitions(),
             encoding: &self.encoding,
@@ -117,16 +117,10 @@ impl TableVerification<'_> {
     pub(super) fn heap(&self, table: &VerifiedTable) -> HeapScan {
         HeapScan {
             source: self.source.clone(),
-            publications: self
-                .objects
-                .publications
-                .names()
-                .into_iter()
-                .map(str::to_owned)
-                .collect(),
+            publications: self.set.publication_names().into_iter().map(str::to_owned).collect(),
             oid: table.oid,
             limits: self.chunk_limits(),
-            rule: self.objects.tables().rule(&table.name).cloned(),
+            rule: self.set.rules.rule(&table.name).cloned(),
             rows: table.rows.clone(),
         }
     }

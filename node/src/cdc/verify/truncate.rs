@@ -1,18 +1,19 @@
 //! Reads the rows that truncated tables have in their topics. It compares the topics with empty
 //! tables, and so does not need the source. Everything here blocks.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tidewire_cdc::checks::backfill::periodic::GROUP_TOPICS_MAX;
 use tidewire_cdc::checks::verify::{Caveat, Correction, DifferingKey, KeyFilter};
 use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::stream::catalog::has_predecessor;
 use tidewire_cdc::stream::decode::TruncatedTable;
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::changelog::DeliveredRow;
 use tidewire_cdc::tables::objects::may_write_to;
-use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_kafka::KafkaSettings;
-use tidewire_shared::documents::spec::{PostgresTask, TableName};
+use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, FaultKind, TableOid, TablePositions};
 use tokio_util::sync::CancellationToken;
@@ -43,11 +44,10 @@ struct Found {
     caveats: BTreeMap<TableOid, Caveat>,
 }
 
+#[derive(Clone)]
 pub(crate) struct TruncateReader {
     pub(crate) task: PostgresTask,
-    pub(crate) rules: TaskTables,
-    /// The published tables.
-    pub(crate) names: HashMap<TableOid, TableName>,
+    pub(crate) set: Arc<TableSet>,
     pub(crate) owner: SessionOwner,
     pub(crate) target: KafkaSettings,
 }
@@ -65,7 +65,7 @@ impl TruncateReader {
         let mut by_topic = BTreeMap::<&str, Vec<_>>::new();
         for table @ TruncatedTable { relation, .. } in tables {
             let topic = self.topic(relation.topic);
-            if may_write_to(other_topics, topic) || self.rules.has_namesake(relation) {
+            if may_write_to(other_topics, topic) || self.set.rules.has_namesake(relation) {
                 found.caveats.insert(relation.oid, Caveat::SharedTopic);
             } else {
                 by_topic.entry(topic).or_default().push(table);
@@ -119,7 +119,7 @@ impl TruncateReader {
     }
 
     fn topic(&self, index: u16) -> &str {
-        &self.rules.topics()[usize::from(index)]
+        &self.set.rules.topics()[usize::from(index)]
     }
 
     fn begin(
@@ -130,11 +130,12 @@ impl TruncateReader {
         group_size: usize,
     ) -> TopicComparison {
         let published = self
+            .set
             .names
             .iter()
             .filter(|(_, name)| {
-                self.rules.rule(name).is_some_and(|rule| {
-                    self.rules.topic_of(rule).unwrap_or_default() == window.topic
+                self.set.rules.rule(name).is_some_and(|rule| {
+                    self.set.rules.topic_of(rule).unwrap_or_default() == window.topic
                 })
             })
             .map(|(oid, _)| *oid);
@@ -149,7 +150,7 @@ impl TruncateReader {
         }
 
         let mut comparison =
-            TopicComparison::new(&self.task, &self.rules, window, is_exclusive, group_size);
+            TopicComparison::new(&self.task, &self.set.rules, window, is_exclusive, group_size);
         comparison.collector = comparison.collector.for_repair();
         for TruncatedTable { relation, .. } in tables {
             let has_predecessor = has_predecessor(state, relation.oid, in_topic.iter().copied());

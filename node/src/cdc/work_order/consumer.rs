@@ -34,7 +34,7 @@ pub(crate) async fn define(
     let shard = first_shard(&order.task_id)?;
     let source = source(cluster, task, &shard)?;
     let mut objects = SourceObjects::new(task, &shard);
-    objects.set_topic_names(TopicNames::reported(&order.table_topics));
+    objects.topic_names = TopicNames::reported(&order.table_topics);
     objects.resolve(&mut source.connect().await?).await?;
     let tables = objects.tables();
     let published = objects.publications.published();

@@ -325,7 +325,7 @@ async fn batch_is_committed_without_a_further_one_and_a_failing_batch_is_aborted
 
 #[tokio::test]
 async fn restart_without_a_leader_commits_and_keeps_the_producer() {
-    let restart = PipelineExit::Restart(RestartReason::SourceTopics);
+    let restart = PipelineExit::Restart(RestartReason::TargetTopics);
     let batch = vec![Step::Send("a"), Step::End(restart.clone())];
     assert_eq!(Shard::start().end_with(batch).await, ending(restart, &["a"], true));
 }
@@ -431,7 +431,7 @@ fn for_both_routes(test: impl AsyncFn(Route)) {
 
 #[test]
 fn source_ends_a_route_with_its_reason_after_a_commit() {
-    let restart = PipelineExit::Restart(RestartReason::SourceTopics);
+    let restart = PipelineExit::Restart(RestartReason::TargetTopics);
     for exit in [restart, PipelineExit::Stopped, PipelineExit::Failed(fault(FaultKind::Decode))] {
         for_both_routes(async |Route { shard, reads, .. }| {
             assert!(reads.send(Ok(vec![Step::Send("a")])).await.is_ok());

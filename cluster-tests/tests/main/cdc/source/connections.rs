@@ -120,7 +120,7 @@ fn poll_that_cannot_connect_is_a_problem() {
     });
 
     task.sql("ALTER ROLE unpolled CONNECTION LIMIT -1; CREATE TABLE u (id int PRIMARY KEY)");
-    task.wait_for_log(&["restarting, because new tables match the task: public.u"]);
+    task.wait_for_log(&["table public.u is published"]);
     task.wait_for(|status| {
         let mut problems = items(&status["problems"]);
         status["phase"] == "Synchronizing"

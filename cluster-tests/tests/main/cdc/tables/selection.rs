@@ -120,7 +120,7 @@ fn dropped_partition_of_an_excluded_table_is_not_delivered() {
 }
 
 #[test]
-fn new_table_waits_for_a_leader_while_the_others_continue() {
+fn new_table_joins_without_a_leader() {
     let task = CdcTask::named("leaderless-join").cluster(TestCluster::start(1, 1));
     let mut task = task.with("objects.0.tables: ['public.*']").start();
     task.catch_up();
@@ -128,8 +128,8 @@ fn new_table_waits_for_a_leader_while_the_others_continue() {
     task.cluster.kill(&coordinator).unwrap();
 
     task.sql("CREATE TABLE later (id int PRIMARY KEY)");
-    until("the table is noticed", || task.cluster.logged("new tables match the task").unwrap() > 0);
-    task.insert(1..=1);
+    until("the table is published", || task.texts(PUBLISHED) == ["later", "t"]);
+    task.sql("INSERT INTO later VALUES (1)");
     until("the row arrives", || task.kafka.records(&task.name).len() == 1);
 
     task.cluster.restart(&coordinator).unwrap();

@@ -26,6 +26,7 @@ use super::{BackfillSettings, BackfillSteps, StatusUpdate};
 use crate::checks::verify::{ChangelogScope, TableHistory};
 use crate::stream::catalog::has_predecessor;
 use crate::stream::snapshot::NeighbourKeys;
+use crate::stream::table_set::TableSet;
 use crate::stream::tracker::{TrackerMessage, TrackerView};
 use crate::tables::table_state::{Comparer, TableEvent, TableFinding};
 
@@ -38,18 +39,18 @@ const MAX_ROUNDS: u32 = 4;
 /// key that changes during one round is left to the next.
 const MAX_CHANGELOG_ROUNDS: u32 = 8;
 
-/// The running repairs of one pipeline.
+/// The running repairs of one backfill.
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
     /// The number of completed rounds of each table's repair. A table has no entry in its first
     /// round.
     rounds: BTreeMap<TableOid, u32>,
-    /// The tables whose repairs this pipeline has started without a request.
+    /// The tables whose repairs this backfill has started without a request.
     automatic: BTreeSet<TableOid>,
 }
 
 impl Repairs {
-    /// Creates the repair state of a new pipeline. A comparison that an earlier pipeline started
+    /// Creates the repair state of a new backfill. A comparison that an earlier backfill started
     /// keeps running, unless one of its tables has a changelog, whose repair needs the keys that
     /// have changed since the comparison began.
     pub(super) fn resume<S: BackfillSteps>(session: &mut BackfillSession<'_, S>) -> Self {
@@ -79,8 +80,8 @@ impl Repairs {
                 return true;
             }
             start_result = self.start_comparison(session, mode, &tables).await;
-        } else if tables_in_topic(&session.settings, &tables).len() == 1 {
-            // An earlier pipeline began this comparison, so the tracker lacks the keys that other
+        } else if tables_in_topic(&session.set(), &tables).len() == 1 {
+            // An earlier backfill began this comparison, so the tracker lacks the keys that other
             // tables have written since. Deletes are therefore safe only without such tables.
             allow_deletes(session, &tables).await;
         }
@@ -154,7 +155,7 @@ impl Repairs {
         mode: ComparisonMode,
         tables: &[TableOid],
     ) -> Result<(), Fault> {
-        let in_topic = tables_in_topic(&session.settings, tables);
+        let in_topic = tables_in_topic(&session.set(), tables);
         session.wait_for_snapshot_commits(&in_topic).await;
         let mut doubtful_tables: Vec<_> = in_topic.iter().copied().collect();
         doubtful_tables
@@ -347,8 +348,8 @@ fn next_comparison<S: BackfillSteps>(
 }
 
 /// Returns all tables that have the topic of `tables`.
-fn tables_in_topic(settings: &BackfillSettings<'_>, tables: &[TableOid]) -> BTreeSet<TableOid> {
-    let all = settings.tables;
+fn tables_in_topic(set: &TableSet, tables: &[TableOid]) -> BTreeSet<TableOid> {
+    let all = &set.tables;
     let topic = all.iter().find(|table| tables.contains(&table.oid)).map(|table| &table.topic);
     all.iter().filter(|table| Some(&table.topic) == topic).map(|table| table.oid).collect()
 }
@@ -359,7 +360,7 @@ async fn allow_deletes<S: BackfillSteps>(
     session: &mut BackfillSession<'_, S>,
     tables: &[TableOid],
 ) {
-    let keys = NeighbourKeys::of(tables_in_topic(&session.settings, tables));
+    let keys = NeighbourKeys::of(tables_in_topic(&session.set(), tables));
     session.steps.send(TrackerMessage::Neighbours(Box::new(keys))).await;
 }
 
@@ -406,7 +407,7 @@ fn warnings<S: BackfillSteps>(
 ) -> Vec<TableEvent<'static>> {
     let mut warnings = Vec::new();
     if found.may_lack_deletes(mode)
-        && session.rule(table).is_some_and(|rule| rule.operations.delete)
+        && session.set().rule(table).is_some_and(|rule| rule.operations.delete)
     {
         warnings.push(TableEvent::RecordsExpired);
     }

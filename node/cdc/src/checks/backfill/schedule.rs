@@ -23,7 +23,7 @@ struct ScheduledRetry {
     last_wait: Duration,
 }
 
-/// What one pipeline remembers in order to choose its next read. Times are those of a monotonic
+/// What one backfill remembers in order to choose its next read. Times are those of a monotonic
 /// clock.
 #[derive(Debug, Default)]
 pub(super) struct BackfillSchedule {
@@ -234,7 +234,7 @@ impl BackfillSchedule {
         let has_cause =
             tables.drift(table).any(|cause| self.automatic.covers(cause, repairs_drift));
 
-        // Each pipeline repeats a failed repair once, because a new document may have removed the
+        // Each backfill repeats a failed repair once, because a new document may have removed the
         // cause.
         let is_untried = repairs_drift && !self.failures.contains_key(&table);
         let has_new_drift = tables.repair(table).is_some_and(|repair| repair.outdated);

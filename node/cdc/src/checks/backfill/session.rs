@@ -19,6 +19,7 @@ use super::{
 };
 use crate::stream::decode::ChangeDecoder;
 use crate::stream::snapshot::{Chunk, ChunkLimits, ChunkReply, TaskTable};
+use crate::stream::table_set::TableSet;
 use crate::stream::tracker::TrackerMessage;
 use crate::tables::table_rules::TableRule;
 use crate::tables::table_state::TableEvent;
@@ -70,8 +71,9 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
         self.steps.view().tables
     }
 
-    pub(super) fn rule(&self, table: TableOid) -> Option<&'a TableRule> {
-        self.settings.rules.rule(&self.steps.table(table)?.name)
+    /// Returns the tables that the stream delivers.
+    pub(super) fn set(&self) -> Arc<TableSet> {
+        self.steps.view().in_force.set
     }
 
     /// Sends the tracker an event that changes a table's state.
@@ -96,45 +98,37 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
     /// masked.
     pub(super) fn ready_snapshots(&self) -> Vec<TableOid> {
         let view = self.steps.view();
-        let ready = self.schedule.snapshots(&view.tables, self.steps.now());
-
-        if view.observations == 0 && ready.iter().any(|table| self.task_hides_columns(*table)) {
-            return Vec::new();
-        }
+        let mut ready = self.schedule.snapshots(&view.tables, self.steps.now());
+        let hides_columns =
+            |table: TableOid| view.in_force.set.rule(table).is_some_and(TableRule::task_hides_any);
+        ready.retain(|table| view.is_observed(*table) || !hides_columns(*table));
         ready
-    }
-
-    fn task_hides_columns(&self, table: TableOid) -> bool {
-        self.rule(table).is_some_and(TableRule::task_hides_any)
     }
 
     /// Returns up to `limit` tables that are due for a repair or a check.
     pub(super) fn due_comparisons(&self, mode: ComparisonMode, limit: usize) -> Vec<TaskTable> {
         let view = self.steps.view();
-        // No comparison starts before the first observation of the catalog, because drift that is
-        // found during a round outdates the round.
-        if view.observations == 0 {
-            return Vec::new();
-        }
-
-        let due = self.schedule.comparisons(mode, &view.tables, self.steps.now());
+        let mut due = self.schedule.comparisons(mode, &view.tables, self.steps.now());
+        // No comparison starts before an observation of the catalog, because drift that is found
+        // during a round outdates the round.
+        due.retain(|table| view.is_observed(*table));
         due.into_iter().filter_map(|table| self.steps.table(table)).take(limit).collect()
     }
 
     /// Whether a table whose changes are withheld is due for a repair round.
     pub(super) fn has_urgent_repair(&self) -> bool {
         let view = self.steps.view();
-        view.observations > 0
-            && view.tables.catalog.iter().any(|(table, entry)| {
-                entry.has_drift(DriftCause::ChangesWithheld)
-                    && self.schedule.is_due(
-                        ComparisonMode::Repair,
-                        &view.tables,
-                        *table,
-                        self.steps.now(),
-                    )
-                    && self.steps.table(*table).is_some()
-            })
+        view.tables.catalog.iter().any(|(table, entry)| {
+            entry.has_drift(DriftCause::ChangesWithheld)
+                && view.is_observed(*table)
+                && self.schedule.is_due(
+                    ComparisonMode::Repair,
+                    &view.tables,
+                    *table,
+                    self.steps.now(),
+                )
+                && self.steps.table(*table).is_some()
+        })
     }
 
     /// Connects if necessary. On a new connection, estimates the row counts of the tables whose
@@ -275,9 +269,9 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
 
     /// Counts a chunk against the rate limit. Fails if decoding it would stop the other tables.
     pub(super) fn accept(&mut self, chunk: &Chunk) -> Result<(), Fault> {
-        ChangeDecoder::check_shape(self.settings.rules, &self.tables(), chunk).map_err(
-            |error| Fault { object: format!("table {}", chunk.shape.facts.name), ..error.into() },
-        )?;
+        ChangeDecoder::check_shape(&self.set().rules, &self.tables(), chunk).map_err(|error| {
+            Fault { object: format!("table {}", chunk.shape.facts.name), ..error.into() }
+        })?;
 
         self.read_tables.insert(chunk.table());
         self.schedule.forget_errors(chunk.table());

@@ -62,7 +62,8 @@ fn page_order<S: BackfillSteps>(
     table: TableOid,
 ) -> Option<PageOrder> {
     let has_changelog = session.tables().changelog(table).is_some();
-    let conditions = PageOrder::of(session.settings.task, session.rule(table)?, has_changelog)?;
+    let conditions =
+        PageOrder::of(session.settings.task, session.set().rule(table)?, has_changelog)?;
     Some(PageOrder { is_forced: session.settings.has_small_inputs, ..conditions })
 }
 

@@ -8,7 +8,7 @@ fn row(name: &str, oid: u32, xmin: u32) -> CatalogRow {
 
 /// Builds a snapshot from tuples of (table OID, name, catalog row OID, transaction ID).
 fn snapshot(xmin: u32, tables: &[(u32, &str, u32, u32)]) -> PublicationSnapshot {
-    let named = |name: &str| RelevantTable { name: name.to_owned(), named: true };
+    let named = |name: &str| RelevantTable { name: name.to_owned(), is_essential: true };
     PublicationSnapshot {
         mark: PublicationMark {
             oid: 3,
@@ -67,7 +67,7 @@ fn additions_removals_and_own_changes_are_not_gaps() {
     assert_eq!(gap(&two(), &missing), None);
     // A recreated table that matches a pattern counts as a new table.
     let mut by_pattern = snapshot(7, &[(5, "a", 110, 12), (2, "b", 101, 9)]);
-    by_pattern.tables.insert(5, RelevantTable { name: "a".to_owned(), named: false });
+    by_pattern.tables.insert(5, RelevantTable { name: "a".to_owned(), is_essential: false });
     assert_eq!(gap(&two(), &by_pattern), None);
 
     let mut ours = snapshot(12, &[(1, "a", 110, 12), (2, "b", 111, 13), (5, "a", 112, 12)]);

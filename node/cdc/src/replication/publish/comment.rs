@@ -44,6 +44,13 @@ impl PublicationComment {
         self.own_xids().into_iter().collect()
     }
 
+    /// Whether the comment has a line for a table with this name.
+    #[must_use]
+    pub fn records(&self, table: &TableName) -> bool {
+        let name = recorded_name(table);
+        recorded_tables(Some(self)).iter().any(|line| line.name == name)
+    }
+
     /// Whether Tidewire wrote the comment.
     pub(super) fn is_own(&self) -> bool {
         self.text.starts_with(HEADING)

@@ -16,7 +16,7 @@ use crate::values::facts::PublicationFacts;
 /// `intact` (unchanged since the shard's position), re-adding a table does not count as a gap.
 ///
 /// # Errors
-/// `SourceState` if an explicitly named table was renamed.
+/// `SourceState` if an essential table was renamed.
 pub fn repair(
     plan: &PublicationPlan,
     actual: &PublicationFacts,
@@ -31,7 +31,7 @@ pub fn repair(
         ..PublicationDiff::default()
     };
 
-    for (table, oid) in absent(plan, &lines) {
+    for (table, oid) in absent(plan, &lines).filter(|(table, _)| table.is_essential) {
         if let Some(now) = actual.tables.iter().find(|entry| entry.oid == oid) {
             return Err(renamed(&actual.name, &table.name, &now.name));
         }

@@ -93,6 +93,7 @@ impl Fixture {
             name: table(),
             oid: TableOid(2),
             named: true,
+is_essential: true,
             columns: None,
             row_filter: None,
         };
@@ -455,6 +456,7 @@ fn table_missing_from_unmanaged_publication_may_be_renamed() {
         name: table(),
         oid: TableOid(2),
         named: true,
+is_essential: true,
         columns: None,
         row_filter: None,
     };

@@ -26,6 +26,8 @@ pub struct CatalogObservation {
     pub visibility: Visibility,
     /// Everything that was read committed before this LSN.
     pub fence: Lsn,
+    /// The version of the table set whose rules were applied to the definitions.
+    pub set_version: u64,
     /// The tables that differ, by OID.
     pub changed: BTreeMap<TableOid, ObservedTable>,
     /// The tables that were dropped or have left the task.

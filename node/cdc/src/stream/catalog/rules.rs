@@ -1,4 +1,4 @@
-//! Notices at a startup that the document asks for other rows or values than a topic has.
+//! Notices that the document asks for other rows or values than a topic has.
 //!
 //! The hashes are stored, so their input must not change.
 

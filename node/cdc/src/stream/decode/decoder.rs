@@ -14,6 +14,7 @@ mod replacement;
 mod restrictions;
 mod review;
 mod snapshot;
+mod table_set;
 mod transaction;
 mod truncate;
 mod verify;
@@ -25,7 +26,7 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::position::InTransaction;
 use tidewire_shared::{Lsn, TableOid, Xid};
 
-pub use self::needs::{DecoderNeed, FeedOutcome, TableLookup, UnresolvedTopic};
+pub use self::needs::{DecoderNeed, FeedOutcome, TableLookup, UnresolvedTable};
 use self::restrictions::SourceName;
 use self::review::RelationReview;
 use self::transaction::IncomingTransaction;
@@ -35,6 +36,7 @@ use super::hypertables::DescribedChunks;
 use super::relations::Relations;
 use super::{Charset, DecodeError, DecoderOptions, StreamType};
 use crate::stream::batch::ChangeBatch;
+use crate::stream::table_set::{TableSet, TableSetQueue};
 use crate::stream::tracker::TableTracker;
 use crate::tables::relation::Relation;
 use crate::values::change::{ChangeOperation, ReplicationOrigin, Transaction, TransactionKind};
@@ -48,14 +50,17 @@ const MAX_TABLES_AHEAD: usize = 500;
 #[derive(Debug)]
 pub struct ChangeDecoder {
     options: DecoderOptions,
-    /// The size at which a batch is full. It never exceeds `options.batch_bytes`.
+    /// The sizes at which a batch is full. They never exceed those of `options`.
+    batch_changes: usize,
     batch_bytes: usize,
     relations: Relations,
     chunks: DescribedChunks,
     /// A Relation message that is waiting for catalog metadata.
     pending: Option<PendingRelation>,
-    /// Set once a change has been left out for lack of its topic.
-    topic_request: Option<UnresolvedTopic>,
+    /// The table sets that wait for the stream.
+    queued_sets: TableSetQueue,
+    /// The set that has taken effect since the end of a batch was last written.
+    new_set: Option<Arc<TableSet>>,
     /// The relation of the last Relation message, until a change follows it.
     described: Option<(TableOid, TableName)>,
     warnings: Vec<String>,
@@ -93,13 +98,15 @@ impl ChangeDecoder {
     #[must_use]
     pub fn new(mut options: DecoderOptions) -> Self {
         Self {
-            relations: Relations::new(&mut options),
+            relations: Relations::new(&options),
+            batch_changes: options.batch_changes,
             batch_bytes: options.batch_bytes,
             chunks: DescribedChunks::default(),
             described: None,
             warnings: Vec::new(),
             pending: None,
-            topic_request: None,
+            queued_sets: TableSetQueue::default(),
+            new_set: None,
             open: None,
             split_ended: false,
             resume: options.resume,
@@ -109,7 +116,10 @@ impl ChangeDecoder {
             message_relation: None,
             last_commit_time_us: 0,
             server_wal_end: Lsn::ZERO,
-            tracker: TableTracker::new(std::mem::take(&mut options.table_positions)),
+            tracker: TableTracker::new(
+                Arc::clone(&options.set),
+                std::mem::take(&mut options.table_positions),
+            ),
             snapshot_table: None,
             cleared_tables: Vec::new(),
             replacement: None,
@@ -132,10 +142,6 @@ impl ChangeDecoder {
 
         let mut consumed = 0;
         let need = loop {
-            if let Some(request) = &self.topic_request {
-                batch.clear();
-                return Ok(FeedOutcome { consumed, need: DecoderNeed::Topic(request.clone()) });
-            }
             let rest = bytes.get(consumed..).unwrap_or_default();
             if let Some(need) = self.need_before(rest, batch)? {
                 break need;
@@ -143,6 +149,11 @@ impl ChangeDecoder {
 
             match frames::next(rest) {
                 FrameParse::Frame(frame, length) => {
+                    if self.relations.has_unprepared()
+                        && let Some(need) = self.prepare_tables_of(frame)?
+                    {
+                        break need;
+                    }
                     if let ReplicationFrame::XLogData {
                         start, payload: payload @ [b'T', ..], ..
                     } = frame
@@ -177,6 +188,9 @@ impl ChangeDecoder {
         batch: &mut ChangeBatch,
     ) -> Result<Option<DecoderNeed>, DecodeError> {
         let lookup = self.retry_pending()?;
+        if !self.queued_sets.is_empty() && lookup.is_none() {
+            self.apply_due_sets();
+        }
         if self.open.is_none() && self.resume.is_none() {
             self.tracker.apply_due_observation(self.lsn);
         }
@@ -235,14 +249,10 @@ impl ChangeDecoder {
         let mut ahead = Vec::new();
         while let FrameParse::Frame(frame, length) = frames::next(bytes) {
             bytes = bytes.get(length..).unwrap_or_default();
-            let ReplicationFrame::XLogData { payload: payload @ [b'R', ..], .. } = frame else {
-                continue;
-            };
-            let converted =
-                self.options.charset.as_ref().and_then(|charset| charset.convert_names(payload));
-            let payload = converted.as_deref().unwrap_or(payload);
-            let Ok(PgoutputMessage::Relation(relation)) = pgoutput::parse(payload) else { break };
-            let included = self.relations.needs_lookup(&relation, &self.options.tables);
+            let ReplicationFrame::XLogData { payload, .. } = frame else { continue };
+            let Some(payload) = self.message_to_prepare(payload) else { continue };
+            let Ok(PgoutputMessage::Relation(relation)) = pgoutput::parse(&payload) else { break };
+            let included = self.relations.needs_lookup(&relation, &self.options.set.rules);
             if included && !ahead.contains(&relation.oid) {
                 ahead.push(relation.oid);
             }
@@ -277,19 +287,22 @@ impl ChangeDecoder {
     }
 
     /// Makes batches smaller than the options allow, or restores their size.
-    pub fn limit_batches(&mut self, bytes: Option<u64>) {
-        let bytes = bytes.and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX);
+    pub fn limit_batches(&mut self, changes: Option<u64>, bytes: Option<u64>) {
+        let [changes, bytes] = [changes, bytes]
+            .map(|limit| limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX));
+        self.batch_changes = self.options.batch_changes.min(changes);
         self.batch_bytes = self.options.batch_bytes.min(bytes);
     }
 
     #[inline]
     fn is_full(&self, batch: &ChangeBatch) -> bool {
-        batch.changes.len() >= self.options.batch_changes || batch.bytes.len() >= self.batch_bytes
+        batch.changes.len() >= self.batch_changes || batch.bytes.len() >= self.batch_bytes
     }
 
     /// Writes the decoder's position, and any changed state of the tables, to `batch`.
     fn write_end(&mut self, batch: &mut ChangeBatch) {
         batch.tables = self.tracker.take_changed().or_else(|| batch.tables.take());
+        batch.set = self.new_set.take().or_else(|| batch.set.take());
         batch.warned_tables.append(&mut self.tracker.take_warned_tables());
         let end = &mut batch.end;
         end.lsn = self.lsn;
@@ -510,7 +523,7 @@ impl ChangeDecoder {
     }
 
     /// Processes a Relation message. A TimescaleDB chunk stands for its hypertable, and a renamed
-    /// table keeps the name that it had at startup. If the table needs a catalog lookup, `payload`
+    /// table keeps its name in the table set. If the table needs a catalog lookup, `payload`
     /// is kept for a retry, in which `looked_up` is set.
     fn describe_relation(
         &mut self,
@@ -519,22 +532,24 @@ impl ChangeDecoder {
         looked_up: bool,
     ) -> Result<(), DecodeError> {
         let at = self.current_lsn();
-        let hypertable = self.chunks.describe(message, &self.options.hypertables);
+        let set = Arc::clone(&self.options.set);
+        let hypertable = self.chunks.describe(message, &set.hypertables);
         let message = hypertable.as_ref().unwrap_or(message);
         let sent_name = message.table_name();
-        let renamed = self.options.names.get(&message.oid).map(|name| RelationMessage {
+        self.relations.remember_message(message.oid, payload);
+        let renamed = set.names.get(&message.oid).map(|name| RelationMessage {
             schema: &name.schema,
             name: &name.table,
             ..message.clone()
         });
         let message = renamed.as_ref().unwrap_or(message);
 
-        let source_name = if at < self.options.catalog_lsn {
-            SourceName::BeforeStartup(&sent_name)
+        let source_name = if at < self.options.set.listed_at {
+            SourceName::BeforeListing(&sent_name)
         } else {
-            SourceName::SinceStartup(&sent_name)
+            SourceName::SinceListing(&sent_name)
         };
-        let tables = &self.options.tables;
+        let tables = &self.options.set.rules;
         RelationReview { tables, relations: &self.relations, tracker: &mut self.tracker }
             .inherit_names(message);
         let refusal = self.restriction_of(message, source_name);
@@ -544,6 +559,10 @@ impl ChangeDecoder {
         if let Some(reason) = refusal {
             let warning = self.needs_its_changes(message.oid).then_some(reason);
             self.relations.restrict(message, warning);
+            return Ok(());
+        }
+        if self.awaits_join(message, at) {
+            self.relations.postpone(message, false);
             return Ok(());
         }
 

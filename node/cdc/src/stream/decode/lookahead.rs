@@ -29,6 +29,7 @@ use self::partial::{LookupOutcome, PartialChange};
 use super::DecoderOptions;
 use super::frames::{self, FrameParse, ReplicationFrame};
 use crate::stream::snapshot::{Chunk, ChunkKind, RowImages, SentColumns};
+use crate::stream::table_set::TableSet;
 use crate::tables::table_rules::TableRule;
 use crate::values::pgoutput::{self, PgoutputMessage};
 
@@ -155,6 +156,12 @@ impl Lookahead {
         self.observed.push_back(ObservedBatch { open, has_partial_changes });
         self.observed_bytes += batch.len() as u64;
         has_messages
+    }
+
+    /// Applies the rules of `set` to the batches that arrive from now on. Returns the tables whose
+    /// rules have changed. Their waiting changes pass without their values.
+    pub fn change_tables(&mut self, set: Arc<TableSet>) -> Vec<TableOid> {
+        self.history.change_tables(set, self.observed_bytes.saturating_sub(1))
     }
 
     /// All transactions that committed before this LSN have been observed.

@@ -1,36 +1,21 @@
 //! The decoder's settings, and the catalog state at the start of its stream.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidewire_shared::documents::spec::{MessageRecords, TableName};
 use tidewire_shared::positions::position::InTransaction;
-use tidewire_shared::{Lsn, TableOid, TablePositions};
+use tidewire_shared::{Lsn, TablePositions};
 
 use super::Charset;
-use crate::tables::table_rules::TaskTables;
-use crate::values::facts::{Hypertable, TypeFacts, UniqueKey};
+use crate::stream::table_set::TableSet;
 
 /// The configuration of a [`Decoder`](super::ChangeDecoder).
 #[derive(Clone, Debug)]
 pub struct DecoderOptions {
     /// The tables to replicate.
-    pub tables: TaskTables,
+    pub set: Arc<TableSet>,
     /// The heartbeat table, whose changes are neither delivered nor counted.
     pub heartbeat: Option<TableName>,
-    /// Table names at the start of the stream, by OID. A renamed table keeps this name until the
-    /// task handles the rename.
-    pub names: HashMap<TableOid, TableName>,
-    /// The TimescaleDB hypertables. The changes of a chunk are delivered under its hypertable's
-    /// name.
-    pub hypertables: Vec<Hypertable>,
-    /// Unique keys at the start of the stream, by table OID, for tables that are dropped before
-    /// their rows are decoded.
-    pub keys: HashMap<TableOid, Vec<UniqueKey>>,
-    /// Column types at the start of the stream, by OID, for types that are dropped later.
-    pub types: HashMap<u32, TypeFacts>,
-    /// The end of the server's WAL when `keys` was read.
-    pub catalog_lsn: Lsn,
     /// Whether the encoder turns a key change into a delete and an insert.
     pub splits_key_changes: bool,
     /// Whether a row is read again after it was delivered without a TOAST value.
@@ -71,15 +56,10 @@ pub struct DecoderOptions {
 impl DecoderOptions {
     /// Creates options that limit batches to 1 MiB or 1,000 changes, whichever is reached first.
     #[must_use]
-    pub fn new(tables: TaskTables, start: Lsn) -> Self {
+    pub fn new(set: impl Into<TableSet>, start: Lsn) -> Self {
         Self {
-            tables,
+            set: Arc::new(set.into()),
             heartbeat: None,
-            names: HashMap::new(),
-            hypertables: Vec::new(),
-            keys: HashMap::new(),
-            types: HashMap::new(),
-            catalog_lsn: start,
             splits_key_changes: false,
             fetches_values: false,
             repairs_drift: false,

@@ -1,5 +1,7 @@
 //! Caches the tables described by Relation messages on one connection, by OID.
 
+mod table_set;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -34,17 +36,17 @@ pub(super) enum RelationEntry {
     IncludedTable(IncludedTable),
     /// The task does not replicate the table.
     ExcludedTable,
-    /// The table maps to a topic that the task did not resolve at startup. Only a change to this
-    /// table triggers a restart, because the server also describes partitions whose rows it
-    /// publishes through their root.
-    NewTopic(TableName, String),
+    /// The table's Relation message has to be processed again before its next change, because the
+    /// table set has changed or does not resolve the table. Nothing happens until that change,
+    /// because the server also describes partitions whose rows it publishes through their root.
+    Unprepared { name: TableName, needs_topic: bool },
     /// The table's changes cannot be delivered, and must not stop the other tables.
     Skipped(SkippedTable),
     /// Tidewire's heartbeat table, which holds no user data.
     Heartbeat,
 }
 
-/// A table that a pattern matches, but whose changes are left out.
+/// A table that the task selects, but whose changes are left out.
 #[derive(Debug)]
 pub(super) struct SkippedTable {
     pub(super) name: TableName,
@@ -208,6 +210,12 @@ impl IncludedTable {
 #[derive(Debug, Default)]
 pub(super) struct Relations {
     tables: Vec<RelationEntry>,
+    /// The number of tables that are [`RelationEntry::Unprepared`].
+    unprepared: usize,
+    /// The last Relation message of each table.
+    messages: HashMap<TableOid, Box<[u8]>>,
+    /// The partitions that have had rows, by their root, until a row of the root is delivered.
+    partitions: HashMap<TableOid, Vec<(TableOid, TableName)>>,
     index: HashMap<TableOid, usize>,
     /// Caches the last lookup, because consecutive rows often belong to the same table.
     last: Option<(TableOid, usize)>,
@@ -215,20 +223,21 @@ pub(super) struct Relations {
     heartbeat: Option<TableName>,
     /// Each table's unique keys at the start and at later lookups, oldest first.
     key_history: HashMap<TableOid, Vec<Vec<UniqueKey>>>,
-    /// The task's catalog at the start of the stream.
-    stored: Arc<Catalog>,
+    /// The LSN from which on the first keys in a table's history are older than its changes. It is
+    /// `first_listed_at` for the tables that have no entry.
+    history_from: HashMap<TableOid, Lsn>,
+    first_listed_at: Lsn,
     pub(super) types: KnownTypes,
 }
 
 impl Relations {
-    /// Takes the keys and types out of `options`.
-    pub(super) fn new(options: &mut DecoderOptions) -> Self {
-        let stored = Arc::clone(&options.table_positions.catalog);
+    pub(super) fn new(options: &DecoderOptions) -> Self {
+        let DecoderOptions { set, table_positions, .. } = options;
+        let stored = &table_positions.catalog;
         let heartbeat = options.heartbeat.clone();
-        let mut relations = Self { heartbeat, stored: Arc::clone(&stored), ..Self::default() };
-        let stored_keys = stored.iter().map(|(oid, entry)| (*oid, entry.keys.clone()));
-        for (oid, keys) in stored_keys.chain(std::mem::take(&mut options.keys)) {
-            relations.key_history.entry(oid).or_default().push(keys);
+        let mut relations = Self { heartbeat, first_listed_at: set.listed_at, ..Self::default() };
+        for oid in stored.keys().copied().chain(set.tables.iter().map(|table| table.oid)) {
+            relations.begin_key_history(oid, set, stored);
         }
         let columns = stored
             .values()
@@ -237,7 +246,7 @@ impl Relations {
         relations
             .types
             .remember(columns.filter_map(|column| Some((column.type_oid, column.base.clone()?))));
-        relations.types.remember(std::mem::take(&mut options.types));
+        relations.types.remember(HashMap::clone(&set.types));
         relations.types.money_scale =
             options.table_positions.money_scale.filter(|scale| *scale != money::C_SCALE);
         relations
@@ -286,14 +295,14 @@ impl Relations {
             return Ok(true);
         }
         let failed = |fault| DecodeError::from_fault(lsn, fault).with_table(&name);
-        let rule = match options.tables.match_table(&name).map_err(failed)? {
+        let rule = match options.set.rules.match_table(&name).map_err(failed)? {
             TableMatch::Included(rule) => rule,
             TableMatch::Excluded => {
                 self.put(message.oid, RelationEntry::ExcludedTable);
                 return Ok(true);
             }
-            TableMatch::NewTopic(topic) => {
-                self.put(message.oid, RelationEntry::NewTopic(name, topic));
+            TableMatch::NewTopic(_) => {
+                self.postpone(message, true);
                 return Ok(true);
             }
             TableMatch::MissingTopic(topic) => {
@@ -311,47 +320,44 @@ impl Relations {
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
         let table = facts.as_ref();
         let rule = rule.holding_stored(catalog, message.oid);
-        if self.skip_if_uncertain(message, xid, &rule, table, &options.tables, catalog) {
+        if self.skip_if_uncertain(message, xid, &rule, table, &options.set.rules, catalog) {
             return Ok(true);
         }
 
         let parent = table.and_then(|table| table.parent);
-        match options.tables.excludes_new_partition(&name, parent).map_err(failed)? {
+        match options.set.rules.excludes_new_partition(&name, parent).map_err(failed)? {
             Some(false) => {}
             Some(true) => {
                 self.put(message.oid, RelationEntry::ExcludedTable);
                 return Ok(true);
             }
             None => {
-                // The table's first change restarts the pipeline, and the new pipeline knows the
-                // table's parent.
-                let topic = options.tables.topic_of(&rule).unwrap_or_default().to_owned();
-                self.put(message.oid, RelationEntry::NewTopic(name, topic));
+                // The next listing of the source has the table's parent.
+                self.postpone(message, false);
                 return Ok(true);
             }
         }
         let hidden = match (ExposureCheck { message, rule: &rule, facts: table, catalog })
             .check(lsn)
         {
-            Err(error) if !options.tables.names_explicitly(&name) => {
+            Err(error) if !options.set.rules.stops_task(&name) => {
                 self.skip(message, format!("changes were not replicated: {}", error.message), true);
                 return Ok(true);
             }
             hidden => hidden?,
         };
         let history = self.key_history.get(&message.oid).map_or(&[][..], Vec::as_slice);
-        let is_stored =
-            self.stored.get(&message.oid).is_some_and(|entry| entry.definition.is_some());
-        let history_is_older = is_stored || options.catalog_lsn <= lsn;
+        let history_from = self.history_from.get(&message.oid).unwrap_or(&self.first_listed_at);
+        let history_is_older = *history_from <= lsn;
         let deliverable =
-            &prepare::without_generated(message, &options.tables, &rule, table, catalog);
+            &prepare::without_generated(message, &options.set.rules, &rule, table, catalog);
         let evidence = KeyEvidence { message: deliverable, table, history, history_is_older };
-        let policy = ColumnPolicy { format: options.tables.format(), catalog, deliverable };
+        let policy = ColumnPolicy { format: options.set.rules.format(), catalog, deliverable };
         let prepare =
             |xid| self.prepare(message, &rule, table, evidence.keys(xid), &hidden, policy);
         let mut included = match prepare(xid) {
             Ok(included) => included,
-            Err(error) if options.tables.names_explicitly(&name) => {
+            Err(error) if options.set.rules.stops_task(&name) => {
                 return Err(error.at(lsn, &name));
             }
             Err(InapplicableRule { reason, .. }) => {
@@ -504,7 +510,9 @@ impl Relations {
         {
             return;
         }
+        self.unprepared += usize::from(matches!(entry, RelationEntry::Unprepared { .. }));
         if let Some(table) = self.index.get(&oid).and_then(|at| self.tables.get_mut(*at)) {
+            self.unprepared -= usize::from(matches!(table, RelationEntry::Unprepared { .. }));
             *table = entry;
         } else {
             self.index.insert(oid, self.tables.len());

@@ -24,10 +24,12 @@ use super::row::OutputRow;
 use super::writer::{RecordWriter, TablePlan};
 use super::{
     EncodeConfig, EncodeError, EncodeInterruption, EncodedBatch, EncoderOutput, SchemaRequest,
+    TopicLimits,
 };
 use crate::stream::batch::ChangeBatch;
 use crate::stream::transform::TopicRouter;
 use crate::tables::relation::Relation;
+use crate::tables::table_rules::TaskTables;
 use crate::values::change::{ChangeOperation, SourceChange, Transaction, TransactionKind};
 use crate::values::hash::JavaHash;
 
@@ -41,6 +43,7 @@ pub(super) trait EncodeBatch: Debug + Send {
     ) -> Result<(), EncodeInterruption>;
     fn provide_schema(&mut self, request: &SchemaRequest, id: u32);
     fn take_warnings(&mut self) -> Vec<String>;
+    fn set_topics(&mut self, rules: &TaskTables, partitions: &[i32], limits: &[TopicLimits]);
 }
 
 #[derive(Debug)]
@@ -97,6 +100,7 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
         self.state.next_ordinal = out.next_ordinal;
         self.state.last_version = out.last_version;
         out.tables.clone_from(&batch.tables);
+        out.set.clone_from(&batch.set);
         out.schema_changes.clone_from(&batch.schema_changes);
         out.warned_tables.clone_from(&batch.warned_tables);
         out.identity_headers = self.identity_headers;
@@ -113,6 +117,20 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
 
     fn take_warnings(&mut self) -> Vec<String> {
         self.formats().flat_map(F::take_warnings).collect()
+    }
+
+    fn set_topics(&mut self, rules: &TaskTables, partitions: &[i32], limits: &[TopicLimits]) {
+        let writer = &mut self.writer;
+        writer.partitions = partitions.to_vec();
+        writer.topic_limits = limits.to_vec();
+        writer.router = TopicRouter::new(rules);
+        if let Some(dead_letters) = &mut writer.dead_letters {
+            dead_letters.partitions = partitions[usize::from(dead_letters.destination.topic)];
+        }
+        self.delivered.index_topics(rules.topics());
+        for helper in &mut self.helpers {
+            helper.encoder.set_topics(rules, partitions, limits);
+        }
     }
 }
 

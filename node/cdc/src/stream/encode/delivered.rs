@@ -43,27 +43,39 @@ pub(super) struct DeliveredFilter {
     found: HashMap<u16, FoundInTopic>,
     /// No change after this LSN was delivered.
     horizon: Option<Lsn>,
+    /// The bounds and records of the topics that have no index yet.
+    unindexed_bounds: Vec<Delivered>,
+    unindexed_records: FoundRecords,
 }
 
 impl DeliveredFilter {
-    pub(super) fn new(bounds: Vec<Delivered>, found: FoundRecords, topics: &[String]) -> Self {
+    pub(super) fn new(mut bounds: Vec<Delivered>, found: FoundRecords, topics: &[String]) -> Self {
         let horizon = bounds.iter().filter_map(|bound| bound.before.max(bound.lsn)).max();
+        bounds.retain(|bound| bound.from_offset.is_none());
+        let mut filter =
+            Self { horizon, unindexed_bounds: bounds, unindexed_records: found, ..Self::default() };
+        filter.index_topics(topics);
+        filter
+    }
+
+    /// Applies the bounds and records of those `topics` that are new to the filter.
+    pub(super) fn index_topics(&mut self, topics: &[String]) {
         let indexes: HashMap<_, _> = topics.iter().zip(0..).collect();
-        let scoped =
-            bounds.into_iter().filter(|bound| bound.from_offset.is_none()).filter_map(|bound| {
-                let scope = match bound.topic.as_ref().zip(bound.partition) {
-                    Some((topic, partition)) => {
-                        Some((*indexes.get(topic)?, partition.try_into().ok()?))
-                    }
-                    None => None,
-                };
-                Some((scope, bound))
-            });
-        let found = found
-            .0
-            .into_iter()
-            .filter_map(|(topic, records)| Some((*indexes.get(&topic)?, records)));
-        Self { bounds: scoped.collect(), found: found.collect(), horizon }
+        for bound in std::mem::take(&mut self.unindexed_bounds) {
+            let scope = match bound.topic.as_ref().zip(bound.partition) {
+                Some((topic, partition)) => {
+                    indexes.get(topic).copied().zip(partition.try_into().ok()).map(Some)
+                }
+                None => Some(None),
+            };
+            match scope {
+                Some(scope) => drop(self.bounds.insert(scope, bound)),
+                None => self.unindexed_bounds.push(bound),
+            }
+        }
+
+        let found = self.unindexed_records.0.extract_if(|topic, _| indexes.contains_key(topic));
+        self.found.extend(found.map(|(topic, records)| (indexes[&topic], records)));
     }
 
     /// Whether anything at `lsn` can have been delivered.

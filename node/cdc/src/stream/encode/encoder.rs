@@ -12,6 +12,7 @@ use super::dead_letter::DeadLetterTopic;
 use super::format::{CanalJson, DebeziumJson, DtsAvro, RecordFormat, ShareplexJson};
 use super::{EncodeError, EncodeOutcome, EncodedBatch, FoundRecords, SchemaRequest};
 use crate::stream::batch::ChangeBatch;
+use crate::stream::table_set::TableSet;
 use crate::tables::table_rules::TaskTables;
 
 /// The task settings that an [`Encoder`] needs.
@@ -118,13 +119,7 @@ impl Encoder {
         config: EncodeConfig,
         format: fn(&EncodeConfig) -> F,
     ) -> Result<Self, Fault> {
-        let counts = config.partitions.iter().map(|count| {
-            i32::try_from(*count).ok().filter(|count| *count > 0).ok_or_else(|| {
-                Fault::new(FaultKind::TargetState, "topic", format!("has {count} partitions"))
-                    .remedy("create the task's target topics")
-            })
-        });
-        let partitions = counts.collect::<Result<Vec<_>, _>>()?;
+        let partitions = partition_counts(config.partitions.iter().copied())?;
         let encoder =
             |config: EncodeConfig| BatchEncoder::new(format(&config), config, partitions.clone());
         let helpers: Vec<_> =
@@ -155,6 +150,17 @@ impl Encoder {
     /// batch again.
     pub fn provide_schema(&mut self, request: &SchemaRequest, id: u32) {
         self.inner.provide_schema(request, id);
+    }
+
+    /// Continues with the topics of `set`, which must begin with the earlier ones.
+    ///
+    /// # Errors
+    /// See [`Self::new`].
+    pub fn set_topics(&mut self, set: &TableSet) -> Result<(), Fault> {
+        let partitions = partition_counts(set.topics.iter().map(|topic| topic.pin.partitions))?;
+        let limits: Vec<_> = set.topics.iter().map(|topic| topic.limits).collect();
+        self.inner.set_topics(&set.rules, &partitions, &limits);
+        Ok(())
     }
 
     /// Takes the warnings for the task's log that encoding has produced since the last call.
@@ -192,4 +198,14 @@ impl Encoder {
         out.clear();
         interruption.into_result()
     }
+}
+
+fn partition_counts(counts: impl Iterator<Item = u32>) -> Result<Vec<i32>, Fault> {
+    let checked = counts.map(|count| {
+        i32::try_from(count).ok().filter(|count| *count > 0).ok_or_else(|| {
+            Fault::new(FaultKind::TargetState, "topic", format!("has {count} partitions"))
+                .remedy("create the task's target topics")
+        })
+    });
+    checked.collect()
 }

@@ -9,6 +9,7 @@ use tidewire_shared::{Counters, TableActivity, TableOid, TablePositions};
 use super::EncodeError;
 use crate::stream::batch::BatchEnd;
 use crate::stream::catalog::SchemaChange;
+use crate::stream::table_set::{TableSet, TargetTopic};
 use crate::values::change::{ChangeIdentity, ChangeOperation, RecordAddress};
 
 /// The buffer capacity that a cleared batch retains. The rest is freed, so that one huge record
@@ -28,6 +29,10 @@ pub struct EncodedBatch {
     pub end: BatchEnd,
     /// The state of the tables at `end`, if the batch changed that state.
     pub tables: Option<Arc<TablePositions>>,
+    /// The table set at `end`, if that took effect within the batch.
+    pub set: Option<Arc<TableSet>>,
+    /// The topics, if the encoder has got other ones since the previous batch.
+    pub topics: Option<Arc<[TargetTopic]>>,
     /// The `schemaChanges` records for the table layouts that this batch is the first to use.
     pub schema_changes: Vec<SchemaChange>,
     /// Ordinal of the next record of the task.

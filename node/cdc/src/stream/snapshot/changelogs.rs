@@ -1,6 +1,5 @@
-//! Begins and ends the changelogs of tables at a startup. A snapshot may fold changes only into a
-//! topic that has no row of its table, because it would otherwise leave out the deletes of those
-//! rows.
+//! Begins and ends the changelogs of tables. A snapshot may fold changes only into a topic that has
+//! no row of its table, because it would otherwise leave out the deletes of those rows.
 
 use std::collections::BTreeSet;
 
@@ -12,24 +11,24 @@ use super::TaskTable;
 use super::gaps::id_hash;
 use crate::tables::table_state::{TableEvent, TableStates};
 
-/// What a startup knows about the changelogs of its tables.
+/// What is known about the changelogs of some tables.
 #[derive(Clone, Copy, Debug)]
-pub struct Changelogs<'a> {
+pub(crate) struct Changelogs<'a> {
     /// The task's settings.
-    pub snapshot: Snapshot,
+    pub(crate) snapshot: Snapshot,
     /// The tables to which [a changelog applies](crate::tables::changelog::applies).
-    pub eligible: &'a BTreeSet<TableOid>,
+    pub(crate) eligible: &'a BTreeSet<TableOid>,
     /// The stored state of the tables.
-    pub before: &'a TablePositions,
+    pub(crate) before: &'a TablePositions,
     /// The topics as they are now.
-    pub topics: &'a [TopicPin],
+    pub(crate) topics: &'a [TopicPin],
     /// The topics that had records before the task wrote to them.
-    pub adopted_topics: &'a BTreeSet<&'a str>,
+    pub(crate) adopted_topics: &'a BTreeSet<&'a str>,
 }
 
 impl Changelogs<'_> {
-    /// Updates the state that [`Roster::resume`](super::TableRoster::resume) has returned.
-    pub fn update(&self, tables: &[TaskTable], state: &mut TableStates) {
+    /// Updates a state in which `tables` have joined.
+    pub(crate) fn update(&self, tables: &[TaskTable], state: &mut TableStates) {
         for table in tables {
             let oid = table.oid;
             if self.before.is_withheld(oid) && self.is_renamed_within_topic(table, state) {

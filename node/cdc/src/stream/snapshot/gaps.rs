@@ -15,15 +15,15 @@ use crate::values::facts::record_key;
 /// The gaps that a startup has accepted, and the facts that decide which tables get a warning for
 /// them.
 #[derive(Clone, Copy, Debug)]
-pub struct AcceptedGaps<'a> {
+pub(crate) struct AcceptedGaps<'a> {
     /// The topics as they are now.
-    pub topics: &'a [TopicPin],
+    pub(crate) topics: &'a [TopicPin],
     /// Whether a record's partition depends on the number of partitions.
-    pub spreads_records: bool,
+    pub(crate) spreads_records: bool,
     /// Whether the user has accepted a publication gap.
-    pub has_publication_gap: bool,
+    pub(crate) has_publication_gap: bool,
     /// Whether the delivery mode allows repairs.
-    pub can_repair: bool,
+    pub(crate) can_repair: bool,
 }
 
 /// Returns the value for `CatalogEntry::topic_id`, unless the brokers report no IDs.
@@ -35,8 +35,8 @@ pub(super) fn id_hash(topic: &TopicPin) -> Option<u32> {
 }
 
 impl AcceptedGaps<'_> {
-    /// Adds the warnings for `tables` to their state at the start of a stream.
-    pub fn warn(&self, tables: &[TaskTable], state: &mut TableStates) {
+    /// Adds the warnings for `tables` to their state.
+    pub(crate) fn warn(&self, tables: &[TaskTable], state: &mut TableStates) {
         let gap = state.take_gap();
         let topics: HashMap<_, _> = self.topics.iter().map(|pin| (&pin.name, pin)).collect();
         for table in tables.iter().filter(|table| table.inserts) {

@@ -1,4 +1,4 @@
-//! Decides at each startup which tables have joined the task and which need a snapshot or repair.
+//! Decides which tables have joined the task and which need a snapshot or repair.
 //!
 //! The result follows from the stored position, the catalog and the operator's requests. A node
 //! that dies before storing it, for example right after publishing a table, therefore loses
@@ -13,6 +13,7 @@ use tidewire_shared::{
 };
 
 use crate::stream::catalog::REPLACED;
+use crate::stream::table_set::TableRequests;
 use crate::tables::objects::destination;
 use crate::tables::table_state::{TableEvent, TableStates};
 use crate::values::facts::{ServerFacts, UniqueKey};
@@ -63,6 +64,10 @@ pub struct TaskTable {
 }
 
 impl TaskTable {
+    pub(crate) fn is_named_by(&self, request: &SnapshotRequest) -> bool {
+        is_requested(request, self.oid)
+    }
+
     fn destination(&self) -> u32 {
         destination(&self.topic, &self.name)
     }
@@ -97,15 +102,8 @@ impl TableRoster<'_> {
         }
     }
 
-    /// Returns the state for a stream that starts at `position`. The requests for snapshots and
-    /// for repairs are oldest first.
-    #[must_use]
-    pub fn resume(
-        &self,
-        position: &PgPosition,
-        requests: &[SnapshotRequest],
-        repairs: &[SnapshotRequest],
-    ) -> TablePositions {
+    /// Returns the stored state of a stream that has reconnected at `position`.
+    pub(crate) fn reconnected(&self, position: &PgPosition) -> Arc<TablePositions> {
         let before = match &position.tables {
             Some(stored) => Arc::clone(stored),
             None => Arc::new(self.for_earlier_release(position)),
@@ -114,11 +112,19 @@ impl TableRoster<'_> {
         for (oid, _) in before.joining.iter().filter(|(_, lsn)| has_passed(**lsn, position.lsn)) {
             state.apply(*oid, TableEvent::Joined { has_rows: false, reconnect_lsn: None });
         }
-        self.remove_unpublished(&before, &mut state);
-        self.add_published(&before, &mut state);
+        Arc::clone(state.stored())
+    }
+
+    /// Makes the tables join that `state` lacks, and those leave that only `state` has. Then
+    /// applies the `requests` that are new.
+    pub(crate) fn update(&self, requests: &TableRequests, state: &mut TableStates) {
+        let before = Arc::clone(state.stored());
+        self.remove_unpublished(&before, state);
+        self.add_published(&before, state);
         state.prune_streamed_events();
 
-        for request in requests.iter().filter(|request| request.id > before.last_request) {
+        let TableRequests { snapshots, repairs } = requests;
+        for request in snapshots.iter().filter(|request| request.id > before.last_request) {
             state.note_request(request.id);
             for table in self.requested(request).filter(|table| table.inserts) {
                 let event = if request.cancel {
@@ -145,11 +151,10 @@ impl TableRoster<'_> {
                 }
             }
         }
-        state.into()
     }
 
     /// Warns about the tables in `collisions`, and ends the warnings of the others.
-    pub fn note_collisions(
+    pub(crate) fn note_collisions(
         &self,
         collisions: &[(String, Vec<TableName>)],
         state: &mut TableStates,
@@ -195,6 +200,9 @@ impl TableRoster<'_> {
             state.describe(table.oid, |entry| *entry = table.entry(stays(table)));
         }
 
+        if new.is_empty() {
+            return;
+        }
         let mut writers = BTreeMap::<u32, BTreeSet<TableOid>>::new();
         for (oid, entry) in before.catalog.iter() {
             if let Some(layout) = &entry.layout {

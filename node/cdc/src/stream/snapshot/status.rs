@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_shared::documents::spec::{
-    OnDrift, PostgresTask, SnapshotMode, TableName, UnchangedValues,
+    OnDrift, PostgresTask, SnapshotMode, TableName, UnchangedValues, UnpublishableTables,
 };
 use tidewire_shared::positions::table_catalog::TableInTopic;
 use tidewire_shared::{
@@ -14,8 +14,9 @@ use tidewire_shared::{
     TopicVerdict, VerdictKind, whole_millis,
 };
 
-use super::{TableRoster, TaskTable};
+use super::TaskTable;
 use crate::stream::catalog::copies::held_column_fault;
+use crate::stream::table_set::{TableSet, UndeliveredTables};
 use crate::values::facts::record_key;
 
 /// How long a table is read before its rate predicts the remaining time.
@@ -62,17 +63,13 @@ impl AutomaticRepairs {
 /// What is known about the tables of a running shard.
 #[derive(Clone, Debug, Default)]
 pub struct StatusBoard {
-    mode: SnapshotMode,
-    /// The published tables.
-    pub tables: BTreeMap<TableOid, TaskTable>,
-    /// The tables that wait to be published.
-    pub unpublished: Vec<UnpublishedTable>,
-    /// The tables that the document accepts as unpublished.
-    pub left_out: Vec<UnpublishedTable>,
-    /// The tables that wait because the document restricts one of their former names.
-    pub restricted: Vec<UnpublishedTable>,
-    /// The topics whose former tables are listed as left out.
-    pub listed_topics: Vec<String>,
+    /// The tables as of the last commit.
+    pub set: Arc<TableSet>,
+    /// The tables of `set` that a reader has found to be dropped.
+    pub dropped: BTreeSet<TableOid>,
+    /// Whether the former tables of the task's topics are listed as left out. Without `leave_out`,
+    /// users expect every listed table to be on its way to streaming.
+    lists_former_tables: bool,
     /// The published tables whose changes the server refuses, or does not send.
     pub failing: BTreeMap<TableOid, Fault>,
     /// The state as of the last commit.
@@ -81,14 +78,12 @@ pub struct StatusBoard {
     pub faults: BTreeMap<TableOid, Fault>,
     /// The tables that another session has kept locked, each with the lock's holder.
     pub locks: BTreeMap<TableOid, Fault>,
-    /// Whether the delivery mode allows repairs.
-    pub can_repair: bool,
     /// Which warnings start a repair.
-    pub automatic_repairs: AutomaticRepairs,
+    automatic_repairs: AutomaticRepairs,
     /// The tables that had more rows than `snapshot.maxRepairRows` when they were last counted.
     pub above_repair_limit: BTreeSet<TableOid>,
     /// Whether the task has `snapshot.verifyInterval`.
-    pub has_schedule: bool,
+    has_schedule: bool,
     /// The tables of the running scheduled comparison.
     pub compared: BTreeSet<TableOid>,
     /// What the running repair of each table is doing.
@@ -111,14 +106,33 @@ struct TableReadStart {
 impl StatusBoard {
     /// Creates the status at the start of a stream.
     #[must_use]
-    pub fn new(
-        roster: TableRoster<'_>,
-        unpublished: Vec<UnpublishedTable>,
-        durable: Arc<TablePositions>,
-    ) -> Self {
-        let mode = roster.mode;
-        let tables = roster.tables.iter().map(|table| (table.oid, table.clone())).collect();
-        Self { mode, tables, unpublished, durable, ..Self::default() }
+    pub fn new(task: &PostgresTask, set: Arc<TableSet>, durable: Arc<TablePositions>) -> Self {
+        Self {
+            set,
+            durable,
+            lists_former_tables: task.unpublishable_tables == UnpublishableTables::LeaveOut,
+            automatic_repairs: AutomaticRepairs::of(task),
+            has_schedule: task.snapshot.verify_interval.is_some(),
+            ..Self::default()
+        }
+    }
+
+    /// Continues with the `set` of the durable state `tables`. Returns whether the reports list
+    /// other tables than before.
+    pub fn replace_set(&mut self, set: Arc<TableSet>, tables: &TablePositions) -> bool {
+        let dropped_count = self.dropped.len();
+        // A table that joins has returned, as after SET UNLOGGED and SET LOGGED.
+        self.dropped.retain(|oid| set.table(*oid).is_some() && !tables.joining.contains_key(oid));
+        let earlier = std::mem::replace(&mut self.set, set);
+        self.dropped.len() != dropped_count
+            || earlier.undelivered != self.set.undelivered
+            || earlier.tables != self.set.tables
+    }
+
+    /// Returns a published table, unless it has been dropped.
+    #[must_use]
+    pub fn table(&self, oid: TableOid) -> Option<&TaskTable> {
+        self.set.table(oid).filter(|table| !self.dropped.contains(&table.oid))
     }
 
     /// Records that rows of `table` have just been read. Returns whether that changes its state.
@@ -141,32 +155,34 @@ impl StatusBoard {
     /// Returns the report of a published table.
     #[must_use]
     pub fn report_of(&self, table: TableOid, now: MonotonicTime) -> Option<TableReport> {
-        self.tables.get(&table).map(|table| self.report(table, now))
+        self.table(table).map(|table| self.report(table, now))
     }
 
     /// Returns the report of every table, sorted by name.
     #[must_use]
     pub fn reports(&self, now: MonotonicTime) -> Vec<TableReport> {
-        let published = self.tables.values().map(|table| self.report(table, now));
-        let unpublished = self.unpublished.iter().map(|table| TableReport {
+        let UndeliveredTables { waiting, left_out, restricted } = &self.set.undelivered;
+        let published = self.set.tables.iter().filter_map(|table| self.report_of(table.oid, now));
+        let takes_snapshots = self.set.settings.snapshot.mode != SnapshotMode::Never;
+        let unpublished = waiting.iter().map(|table| TableReport {
             state: TableState::Waiting,
             published: false,
             fault: Some(table.fault.clone()),
-            snapshot: (self.mode != SnapshotMode::Never).then(SnapshotProgress::default),
+            snapshot: takes_snapshots.then(SnapshotProgress::default),
             ..TableReport::streaming(table.oid.0, table.name.to_string())
         });
-        let left_out =
-            self.left_out.iter().filter(|table| !self.durable.known.contains_key(&table.oid));
+        let left_out = left_out.iter().filter(|table| !self.durable.known.contains_key(&table.oid));
         let left_out = left_out.map(|table| self.report_left_out(table));
         let restricted =
-            self.restricted.iter().filter(|table| !self.durable.known.contains_key(&table.oid));
+            restricted.iter().filter(|table| !self.durable.known.contains_key(&table.oid));
         let restricted = restricted
             .map(|table| TableReport { state: TableState::Waiting, ..self.report_left_out(table) });
         let mut reports: Vec<_> =
             published.chain(unpublished).chain(left_out).chain(restricted).collect();
         self.add_revealed_values(&mut reports);
         for former in self.durable.former_tables.iter().rev() {
-            if self.listed_topics.contains(&former.topic)
+            if self.lists_former_tables
+                && self.set.rules.topics().contains(&former.topic)
                 && reports.iter().all(|report| report.name != former.table)
             {
                 reports.push(report_former(former));
@@ -258,7 +274,7 @@ impl StatusBoard {
             remaining.saturating_mul(whole_millis(elapsed)).checked_div(rows_since_start)
         });
 
-        let repairable = self.can_repair
+        let repairable = self.set.settings.can_repair
             && table.inserts
             && !table.is_outbox
             && record_key(&entry.keys).is_some();
@@ -383,8 +399,8 @@ mod tests {
             incomplete: [2, 4].map(TableOid).into(),
             ..TablePositions::default()
         };
-        let tables = (1..=4).map(table).map(|table| (table.oid, table)).collect();
-        StatusBoard { tables, durable: Arc::new(durable), ..StatusBoard::default() }
+        let set = Arc::new(TableSet { tables: (1..=4).map(table).collect(), ..Default::default() });
+        StatusBoard { set, durable: Arc::new(durable), ..StatusBoard::default() }
     }
 
     fn at(ms: i64) -> MonotonicTime {

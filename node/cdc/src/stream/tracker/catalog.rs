@@ -42,6 +42,7 @@ impl TableTracker {
 
     #[cold]
     fn apply_observation(&mut self, mut observation: CatalogObservation) {
+        self.in_force.note_observation(&mut observation);
         let gone = std::mem::take(&mut observation.gone);
         self.states.forget_restrictions(&observation.dropped_restricted);
         self.states.forget_schemas(&observation.dropped_schemas);

@@ -232,6 +232,21 @@ impl TopicNames {
         names
     }
 
+    /// Lets `tables` keep the topics that `earlier` has given them, although no position has these
+    /// tables yet.
+    pub(crate) fn keep<'a>(
+        &mut self,
+        earlier: &Self,
+        tables: impl IntoIterator<Item = (TableOid, &'a TableName, &'a str)>,
+    ) {
+        let origins = earlier.origins.iter().filter(|(topic, _)| self.is_taken(topic));
+        let origins: Vec<_> = origins.map(|(topic, origin)| (topic.clone(), *origin)).collect();
+        self.origins.extend(origins);
+        for (oid, name, topic) in tables {
+            self.delivered.entry(destination(topic, name)).or_default().insert(oid);
+        }
+    }
+
     /// Creates a state that reproduces the topic assignments of a running task, which has reported
     /// `topics` for its tables.
     #[must_use]

@@ -19,7 +19,7 @@ use super::FORMATS;
 use super::compare::{Scope, compare, lookup_key, repair_key};
 use super::source::{Source, TABLE, Write, table};
 use super::task::Task;
-use crate::stream::{column_facts, described, rules};
+use crate::stream::{column_facts, described, rules, set_of};
 
 fn changelog() -> Scope {
     let mut scope = Scope::default();
@@ -112,7 +112,7 @@ fn old_row_repeats_a_masked_value_but_not_one_from_before_the_mask() {
 
     let mut rules = rules(&[("public", "t", "t")]);
     rules[0].masks = serde_json::from_value(json!([{"columns": ["n"], "truncate": 2}])).unwrap();
-    task.options.tables = TaskTables::new(&rules).unwrap();
+    set_of(&mut task.options).rules = TaskTables::new(&rules).unwrap();
     repair(&mut task, 25, Some("secret"));
     repair(&mut task, 25, None);
     assert_eq!(change(&task, 1).before[1].1, None);

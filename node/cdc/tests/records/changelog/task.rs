@@ -15,9 +15,9 @@ use tidewire_shared::documents::spec::{FormatKind, LsnMode};
 use tidewire_shared::{CatalogEntry, Lsn, TablePositions};
 
 use super::compare::{Scope, collector, fold};
-use super::source::{STEP, Source, TABLE, columns, is_within, table};
+use super::source::{STEP, Source, TABLE, columns, is_within, table, task_table};
 use crate::encode::config;
-use crate::stream::{ColumnSpec, Stream, options};
+use crate::stream::{ColumnSpec, Stream, options, set_of};
 
 pub(super) struct Record {
     pub(super) identity: ChangeIdentity,
@@ -57,11 +57,12 @@ impl Task {
     pub(super) fn start(format: FormatKind, has_changelog: bool) -> Self {
         let mut config = config(format);
         config.format.debezium.lsn = LsnMode::Rising;
-        let options = DecoderOptions {
+        let mut options = DecoderOptions {
             repairs_truncates: true,
             batch_changes: 2,
             ..options(&[("public", "t", "t")])
         };
+        set_of(&mut options).tables = [task_table()].into();
 
         let entry = CatalogEntry { keys: table().unique_keys, ..CatalogEntry::default() };
         let catalog = Arc::new([(TABLE, entry.into())].into());

@@ -20,7 +20,7 @@ fn record(format: &Format, base: TypeFacts, value: &str) -> Vec<u8> {
     table.columns[0].base = base;
 
     let mut options = options(&[("public", "orders", "orders")]);
-    options.tables = options.tables.with_format(Arc::new(format.clone()));
+    set_of(&mut options).rules = options.set.rules.clone().with_format(Arc::new(format.clone()));
     let mut decoder = ChangeDecoder::new(options);
     decoder.provide(OID, Some(table));
 

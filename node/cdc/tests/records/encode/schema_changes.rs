@@ -5,9 +5,9 @@ use tidewire_shared::Xid;
 use super::*;
 
 fn decoded(stream: &Stream, table: TableFacts, keys_at_start: Vec<UniqueKey>) -> ChangeBatch {
-    let keys = [(OID, keys_at_start)].into();
-    let mut decoder =
-        ChangeDecoder::new(DecoderOptions { keys, ..options(&[("public", "orders", "orders")]) });
+    let mut options = options(&[("public", "orders", "orders")]);
+    set_of(&mut options).tables = [published(OID, "orders", keys_at_start)].into();
+    let mut decoder = ChangeDecoder::new(options);
     decoder.provide(OID, Some(table));
     decode_all(&mut decoder, &stream.bytes).remove(0)
 }

@@ -12,7 +12,7 @@ const OTHER: TableOid = TableOid(8);
 /// Begins an attempt at the tables `t` and `u`. Returns each one's only chunk.
 fn two_tables(batch_changes: usize) -> (Task, Vec<Chunk>) {
     let mut task = Task::with(Task::new().table, &["id"], |options| {
-        options.tables =
+        set_of(options).rules =
             TaskTables::new(&rules(&[("public", "t", "t"), ("public", "u", "u")])).expect("rules");
         options.table_positions =
             Arc::new(TablePositions { pending: [TABLE, OTHER].into(), ..Default::default() });

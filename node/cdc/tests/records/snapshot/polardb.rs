@@ -88,7 +88,7 @@ fn row_id_is_delivered_as_the_key_on_request_and_after_earlier_records_with_it()
     let state = deliver("id", &|options| {
         let mut rules = rules(&[("public", "t", "t")]);
         rules[0].columns.include = with_rowid().into_iter().map(|column| column.name).collect();
-        options.tables = TaskTables::new(&rules).expect("rules");
+        set_of(options).rules = TaskTables::new(&rules).expect("rules");
     });
     deliver("id", &|options| options.table_positions = Arc::clone(&state));
     deliver("id", &|options| {

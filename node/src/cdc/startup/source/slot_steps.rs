@@ -43,14 +43,15 @@ impl SourceSide {
         })?;
         let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
         let money_scale = Some(catalog::money_scale(sql).await?);
-        self.objects.load_keys(sql).await?;
-        let roster = TableRoster { tables: &self.objects.task_tables(), mode: self.snapshot_mode };
+        self.objects.reload_keys(sql).await?;
+        let set = self.objects.table_set();
+        let roster = TableRoster { tables: &set.tables, mode: self.snapshot_mode };
         let topic_origins = Arc::new(self.objects.tables().topic_names().origins().clone());
         let mut tables =
             TableStates::new(TablePositions { money_scale, topic_origins, ..roster.first() });
-        tables.change_restrictions(&self.objects.restriction_changes);
+        tables.change_restrictions(&set.restriction_changes);
         position.tables = Some(Arc::clone(tables.stored()));
-        self.objects.publications.set_position(&position);
+        self.objects.set_position(&position);
         Ok(StartupFact::StartFound(position))
     }
 

@@ -56,7 +56,7 @@ pub(super) fn note_definition(
 ) {
     if !table.is_recorded {
         table.is_recorded = true;
-        let topics = options.tables.topics();
+        let topics = options.set.rules.topics();
         // An outbox whose rows choose their topics has no topic. The stored destination of such a
         // table is the hash of an empty topic name.
         let topic = topics.get(usize::from(table.relation.topic)).map_or("", String::as_str);
@@ -65,7 +65,7 @@ pub(super) fn note_definition(
         table.note_hidden(tracker);
         let columns: Vec<_> =
             table.relation.columns.iter().map(|column| column.name.as_str()).collect();
-        if let Some(message) = options.tables.exposure(&table.relation.name, &columns) {
+        if let Some(message) = options.set.rules.exposure(&table.relation.name, &columns) {
             tracker.raise(table.relation.oid, DriftCause::ColumnExposed, &message);
         }
         if options.announces_schemas && before.as_ref() != Some(&layout) {
@@ -132,13 +132,13 @@ impl ChangeDecoder {
             |(table, reason)| {
                 Some(format!(
                     "the snapshot of table {} starts over, and repeats rows, because {reason}",
-                    self.options.names.get(&table)?
+                    self.options.set.names.get(&table)?
                 ))
             },
         ));
         for (table, message) in self.tracker.take_new_drift() {
             let name =
-                self.options.names.get(&table).or_else(|| match self.relations.get(table)? {
+                self.options.set.names.get(&table).or_else(|| match self.relations.get(table)? {
                     RelationEntry::IncludedTable(included) => Some(&included.relation.name),
                     RelationEntry::Skipped(skipped) => Some(&skipped.name),
                     _ => None,

@@ -6,7 +6,7 @@ use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 use super::super::relations::{IncludedTable, RelationEntry};
 use super::super::rows::{self, ImageLocations, RowError};
 use super::super::{DecodeError, DecoderOptions};
-use super::{ChangeDecoder, IncomingTransaction, UnresolvedTopic, catalog, truncate};
+use super::{ChangeDecoder, IncomingTransaction, catalog, truncate};
 use crate::stream::batch::ChangeBatch;
 use crate::stream::tracker::{ChangeAdmission, TableTracker};
 use crate::stream::transform;
@@ -45,8 +45,11 @@ impl ChangeDecoder {
     ) -> Result<(), DecodeError> {
         let oid = self.chunks.table_of(oid);
         // The server describes a partition before its first change.
-        let partition = self.described.take().filter(|(described, _)| *described != oid);
-        if let Some((partition, name)) = &partition {
+        if let Some(partition) = self.described.take().filter(|(described, _)| *described != oid) {
+            self.relations.add_partition(oid, partition);
+        }
+        let partitions = self.relations.take_partitions(oid);
+        for (partition, name) in &partitions {
             self.note_partition_of(oid, *partition, name);
         }
         let Some(open) = self.count_row_message(length)? else { return Ok(()) };
@@ -79,17 +82,13 @@ impl ChangeDecoder {
                 }
                 return Ok(());
             }
-            RelationEntry::NewTopic(name, topic) => {
-                self.topic_request =
-                    Some(UnresolvedTopic { table: name.clone(), topic: topic.clone(), lsn: at });
-                return Ok(());
-            }
+            RelationEntry::Unprepared { .. } => return Err(unknown_relation(at)),
         };
 
         if self.tracker.is_merging() {
             self.tracker.observe(&included.streamed(xid, operation, rows.remaining()));
         }
-        if let Some((partition, _)) = partition {
+        for (partition, _) in partitions {
             self.tracker.note_partition(oid, partition, xid);
         }
 
@@ -123,9 +122,9 @@ impl ChangeDecoder {
         Ok(())
     }
 
-    /// Handles a change that cannot be decoded. If the row filter cannot be evaluated and only a
-    /// pattern selects the table, the change is skipped and the table gets a warning. Any other
-    /// error stops the task.
+    /// Handles a change that cannot be decoded. If the row filter cannot be evaluated and the task
+    /// can continue without the table, the change is skipped and the table gets a warning. Any
+    /// other error stops the task.
     #[cold]
     fn skip_or_stop(
         &mut self,
@@ -134,7 +133,7 @@ impl ChangeDecoder {
         error: RowError,
     ) -> Result<(), DecodeError> {
         let RowError { reason, is_unfilterable } = error;
-        if is_unfilterable && !self.options.tables.names_explicitly(name) {
+        if is_unfilterable && !self.options.set.rules.stops_task(name) {
             let message = format!("changes were not replicated: {reason}");
             self.tracker.raise(oid, DriftCause::ChangesSkipped, &message);
             return Ok(());
@@ -211,15 +210,7 @@ impl ChangeDecoder {
                 | RelationEntry::ExcludedTable
                 | RelationEntry::Skipped(_) => batch.end.filtered += 1,
                 RelationEntry::Heartbeat => {}
-                RelationEntry::NewTopic(..) if open.is_replaying => {}
-                RelationEntry::NewTopic(name, topic) => {
-                    self.topic_request = Some(UnresolvedTopic {
-                        table: name.clone(),
-                        topic: topic.clone(),
-                        lsn: at,
-                    });
-                    return Ok(());
-                }
+                RelationEntry::Unprepared { .. } => return Err(unknown_relation(at)),
             }
         }
         Ok(())

@@ -32,9 +32,8 @@ pub enum DecoderNeed {
     /// Snapshot rows belong here. Fill the empty batch with [`ChangeDecoder::emit_snapshot`], and
     /// encode it.
     SnapshotRows,
-    /// A topic that only a new pipeline can resolve. The batch has been cleared, and the decoder
-    /// cannot continue.
-    Topic(UnresolvedTopic),
+    /// A table set that knows this table and its topic. Pass it to [`ChangeDecoder::queue_tables`].
+    Tables(UnresolvedTable),
     /// An empty batch, because this one is ready to encode.
     NextBatch,
     /// More input. The batch can be encoded, and any remaining input is an incomplete frame.
@@ -44,23 +43,23 @@ pub enum DecoderNeed {
     RestOfTransaction,
 }
 
-/// A change of a table that was created or renamed after the task had resolved its topics.
+/// A change of a table that was created, renamed or published after the last listing of the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnresolvedTopic {
+pub struct UnresolvedTable {
     /// The table.
     pub table: TableName,
-    /// The topic that its rule names.
-    pub topic: String,
     /// `final_lsn` of the change's transaction.
     pub lsn: Lsn,
+    /// Whether the table's topic has to be resolved, even if the table no longer exists.
+    pub needs_topic: bool,
 }
 
-impl UnresolvedTopic {
-    /// Returns the error that applies if a new pipeline does not resolve the topic either.
+impl UnresolvedTable {
+    /// Returns the error that applies if a new listing does not resolve the table either.
     #[must_use]
     pub fn fault(&self) -> Fault {
-        let Self { table, topic, lsn } = self;
-        let message = format!("maps to topic {topic}, which is new to the task");
+        let Self { table, lsn, .. } = self;
+        let message = "has changes, but the source's catalog does not show it yet";
         Fault::new(FaultKind::SourceBusy, format!("table {table} at {lsn}"), message)
     }
 }

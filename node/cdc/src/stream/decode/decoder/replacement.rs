@@ -79,12 +79,12 @@ impl ChangeDecoder {
         let can_delete = self.options.repairs_truncates
             && self.options.truncate_deletes_after.is_some()
             && operations.delete
-            && matches!(relation.rekeyed(&self.options.tables.format().debezium), Ok(None));
+            && matches!(relation.rekeyed(&self.options.set.rules.format().debezium), Ok(None));
         self.options.repairs_drift
             && relation.key.is_empty()
             && relation.purpose == RelationPurpose::Table
             && (operations.truncate || can_delete)
-            && !self.options.tables.has_namesake(relation)
+            && !self.options.set.rules.has_namesake(relation)
             && !self.tracker.tables().has_drift(relation.oid, DriftCause::SourceReplaced)
     }
 

@@ -13,11 +13,11 @@ use crate::tables::table_state::{NameChange, RestrictionChange};
 use crate::values::pgoutput::RelationMessage;
 
 /// The name that a table had in the source when its rows were written or read. The pipeline
-/// delivers them under the name that the table had at its startup.
+/// delivers them under the name that the table has in the table set.
 #[derive(Clone, Copy)]
 pub(super) enum SourceName<'a> {
-    BeforeStartup(&'a TableName),
-    SinceStartup(&'a TableName),
+    BeforeListing(&'a TableName),
+    SinceListing(&'a TableName),
 }
 
 /// What the stream shows of one table's restrictions.
@@ -72,7 +72,7 @@ impl ChangeDecoder {
         let is_chunk = self.chunks.table_of(partition) != partition;
         if let Some(RelationEntry::IncludedTable(root)) = self.relations.get(table)
             && !is_chunk
-            && is_restricted(self.options.tables.rules(), &root.relation.name)
+            && is_restricted(self.options.set.rules.rules(), &root.relation.name)
         {
             let names = vec![root.relation.name.clone()];
             let streamed = StreamedNames { names, ..StreamedNames::default() };
@@ -87,7 +87,7 @@ impl ChangeDecoder {
         message: &RelationMessage<'_>,
         source_name: SourceName<'_>,
     ) -> Option<String> {
-        let rules = self.options.tables.rules();
+        let rules = self.options.set.rules.rules();
         let stored = self.tracker.tables();
         let restricted = stored.restricted.get(&message.oid);
         let table = SelectedTable {
@@ -99,9 +99,9 @@ impl ChangeDecoder {
 
         let former_names = restricted.into_iter().flat_map(|stored| &stored.restricted_as);
         let checked = table.check(rules, stored, former_names).and_then(|()| match source_name {
-            SourceName::BeforeStartup(name) => table.check(rules, stored, [name]),
-            SourceName::SinceStartup(name) if name != table.name => table.check_name(rules, name),
-            SourceName::SinceStartup(_) => Ok(()),
+            SourceName::BeforeListing(name) => table.check(rules, stored, [name]),
+            SourceName::SinceListing(name) if name != table.name => table.check_name(rules, name),
+            SourceName::SinceListing(_) => Ok(()),
         });
         checked.err().map(|fault| fault.message)
     }
@@ -115,24 +115,24 @@ impl ChangeDecoder {
         is_refused: bool,
     ) -> bool {
         let name = message.table_name();
-        let is_delivered = !is_refused && self.options.tables.rule(&name).is_some();
-        is_restricted(self.options.tables.rules(), actual) && (*actual == name || !is_delivered)
+        let is_delivered = !is_refused && self.options.set.rules.rule(&name).is_some();
+        is_restricted(self.options.set.rules.rules(), actual) && (*actual == name || !is_delivered)
     }
 
     /// Whether the topic of `table` would lack the changes that are left out now. It would not if
     /// the table has yet to join the task, or to get its first snapshot.
     pub(super) fn needs_its_changes(&self, table: TableOid) -> bool {
-        self.options.names.contains_key(&table) && !self.tracker.tables().is_unread(table)
+        self.options.set.names.contains_key(&table) && !self.tracker.tables().is_unread(table)
     }
 
     /// Whether the rows that were read for the table in `message` must be left out. The table then
-    /// gets a warning, which lasts until the next startup takes the table out of the task.
+    /// gets a warning, which lasts until the next table set takes the table out of the task.
     pub(super) fn refuses_read_rows(
         &mut self,
         message: &RelationMessage<'_>,
         actual: &TableName,
     ) -> bool {
-        let Some(reason) = self.restriction_of(message, SourceName::SinceStartup(actual)) else {
+        let Some(reason) = self.restriction_of(message, SourceName::SinceListing(actual)) else {
             return false;
         };
         self.tracker.raise(message.oid, DriftCause::ChangesSkipped, &reason);

@@ -89,7 +89,7 @@ impl ChangeDecoder {
         let last_xid = Xid(xid.0.wrapping_sub(1));
         if self.snapshot_table.as_ref().is_none_or(|last| !Arc::ptr_eq(&last.shape, &shape)) {
             let name = self.published_name(&shape);
-            let tables = &self.options.tables;
+            let tables = &self.options.set.rules;
             RelationReview { tables, relations: &self.relations, tracker: &mut self.tracker }
                 .review_snapshot_columns(&message_under(&shape, &name), &shape.facts, last_xid);
         }
@@ -252,7 +252,7 @@ impl ChangeDecoder {
             return Ok(SnapshotTable { shape, included: None });
         }
 
-        let tables = &self.options.tables;
+        let tables = &self.options.set.rules;
         let included = self.relations.describe_current(
             &message,
             &shape.facts,
@@ -264,9 +264,9 @@ impl ChangeDecoder {
         Ok(SnapshotTable { shape, included })
     }
 
-    /// Returns the name that the table had at the pipeline's startup.
+    /// Returns the name that the table has in the table set.
     fn published_name(&self, shape: &TableShape) -> TableName {
-        self.options.names.get(&shape.facts.oid).unwrap_or(&shape.facts.name).clone()
+        self.options.set.names.get(&shape.facts.oid).unwrap_or(&shape.facts.name).clone()
     }
 
     /// Appends one record of a repair to `batch`. Returns whether the record was appended.

@@ -95,8 +95,10 @@ impl ChangeDecoder {
             );
             // Skip a table whose records have Debezium's key instead of the table's own key,
             // because Debezium's key need not identify a row.
-            let has_own_key =
-                matches!(table.relation.rekeyed(&self.options.tables.format().debezium), Ok(None));
+            let has_own_key = matches!(
+                table.relation.rekeyed(&self.options.set.rules.format().debezium),
+                Ok(None)
+            );
             // Also skip a table whose source database was replaced, because the user has yet to
             // confirm that the rows of the earlier database may be deleted.
             if has_own_key

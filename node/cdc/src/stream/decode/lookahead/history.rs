@@ -6,7 +6,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Lsn, RowKey, TableOid, Xid};
 
 use super::cache::ValueCache;
@@ -17,9 +16,9 @@ use crate::stream::decode::frames::ReplicationFrame;
 use crate::stream::decode::hypertables::DescribedChunks;
 use crate::stream::decode::{Charset, DecoderOptions};
 use crate::stream::snapshot::RowImages;
-use crate::tables::table_rules::{TableMatch, TaskTables};
+use crate::stream::table_set::TableSet;
+use crate::tables::table_rules::TableMatch;
 use crate::values::change::ChangeOperation;
-use crate::values::facts::Hypertable;
 use crate::values::pgoutput::{
     self, PgoutputMessage, RelationMessage, TupleColumn, TupleCursor, TupleHeader,
 };
@@ -28,9 +27,9 @@ use crate::values::pgoutput::{
 /// of bytes before a frame.
 #[derive(Debug)]
 pub(super) struct StreamHistory {
-    rules: TaskTables,
-    names: HashMap<TableOid, TableName>,
-    hypertables: Vec<Hypertable>,
+    set: Arc<TableSet>,
+    /// The last Relation message of each table.
+    messages: HashMap<TableOid, Box<[u8]>>,
     chunks: DescribedChunks,
     charset: Option<Charset>,
     /// The described tables whose values can be fetched.
@@ -64,9 +63,8 @@ struct Table {
 impl StreamHistory {
     pub(super) fn new(options: &DecoderOptions, cache: ValueCache) -> Self {
         Self {
-            rules: options.tables.clone(),
-            names: options.names.clone(),
-            hypertables: options.hypertables.clone(),
+            set: Arc::clone(&options.set),
+            messages: HashMap::new(),
             chunks: DescribedChunks::default(),
             charset: options.charset.clone(),
             tables: HashMap::new(),
@@ -127,7 +125,8 @@ impl StreamHistory {
         };
 
         let converted = self.charset.as_ref().and_then(|charset| charset.convert_names(payload));
-        let Ok(message) = pgoutput::parse(converted.as_deref().unwrap_or(payload)) else { return };
+        let payload = converted.as_deref().unwrap_or(payload);
+        let Ok(message) = pgoutput::parse(payload) else { return };
         match message {
             PgoutputMessage::Insert { relation, rows } => {
                 self.observe_row(ChangeOperation::Insert, relation, rows, offset)
@@ -147,7 +146,7 @@ impl StreamHistory {
                 }
                 self.lsn = end_lsn;
             }
-            PgoutputMessage::Relation(relation) => self.describe(&relation, offset),
+            PgoutputMessage::Relation(relation) => self.describe(&relation, payload, offset),
             PgoutputMessage::Truncate(truncate) => {
                 truncate.relations().for_each(|oid| self.reset(self.chunks.table_of(oid), offset));
             }
@@ -204,15 +203,17 @@ impl StreamHistory {
 
     /// Stores the layout of a Relation message. If the columns have changed, the table's earlier
     /// partial changes can no longer get their values.
-    fn describe(&mut self, message: &RelationMessage<'_>, offset: u64) {
-        let hypertable = self.chunks.describe(message, &self.hypertables);
+    fn describe(&mut self, message: &RelationMessage<'_>, payload: &[u8], offset: u64) {
+        let set = Arc::clone(&self.set);
+        let hypertable = self.chunks.describe(message, &set.hypertables);
         let message = hypertable.as_ref().unwrap_or(message);
+        self.messages.insert(message.oid, payload.into());
         // Discard the table's cached values, because the table may have changed while it was out of
         // the publication.
         self.cache.remove_table(message.oid);
 
-        let name = self.names.get(&message.oid).cloned().unwrap_or_else(|| message.table_name());
-        let layout = match self.rules.match_table(&name) {
+        let name = set.names.get(&message.oid).cloned().unwrap_or_else(|| message.table_name());
+        let layout = match set.rules.match_table(&name) {
             Ok(TableMatch::Included(rule)) => RelationLayout::new(message, rule),
             _ => None,
         };
@@ -229,6 +230,26 @@ impl StreamHistory {
                 Table { layout, reset_at: offset, omitted: BTreeSet::new(), last_partial: None };
             self.tables.insert(message.oid, table);
         }
+    }
+
+    /// Continues with `set` after `offset`. Returns the tables whose rules have changed.
+    pub(super) fn change_tables(&mut self, set: Arc<TableSet>, offset: u64) -> Vec<TableOid> {
+        let earlier = std::mem::replace(&mut self.set, Arc::clone(&set));
+        let has_same_document = earlier.rules.has_same_document(&set.rules);
+        let messages = self.messages.iter().filter(|(oid, _)| {
+            let [before, now] =
+                [&earlier, &set].map(|set| set.table(**oid).map(|table| &table.name));
+            !has_same_document || before != now
+        });
+        let messages: Vec<_> = messages.map(|(oid, payload)| (*oid, payload.clone())).collect();
+
+        for (oid, payload) in &messages {
+            self.tables.remove(oid);
+            if let Ok(PgoutputMessage::Relation(message)) = pgoutput::parse(payload) {
+                self.describe(&message, payload, offset);
+            }
+        }
+        messages.into_iter().map(|(oid, _)| oid).collect()
     }
 
     /// Assumes that every row of a table has changed.

@@ -17,7 +17,7 @@ const MIN_PART_ROWS: usize = 125;
 
 #[derive(Debug)]
 pub(super) struct EncoderHelper<F: RecordFormat> {
-    encoder: BatchEncoder<F>,
+    pub(super) encoder: BatchEncoder<F>,
     out: EncodedBatch,
     /// The ordinal of the first record in `out`, or `None` unless the helper has encoded its whole
     /// part.

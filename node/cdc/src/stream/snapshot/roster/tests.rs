@@ -23,6 +23,20 @@ fn oids<'a>(oids: impl IntoIterator<Item = &'a TableOid>) -> Vec<u32> {
     oids.into_iter().map(|oid| oid.0).collect()
 }
 
+impl TableRoster<'_> {
+    fn resumed(
+        &self,
+        position: &PgPosition,
+        snapshots: &[SnapshotRequest],
+        repairs: &[SnapshotRequest],
+    ) -> TablePositions {
+        let mut state = TableStates::new(self.reconnected(position));
+        let requests = TableRequests { snapshots: snapshots.to_vec(), repairs: repairs.to_vec() };
+        self.update(&requests, &mut state);
+        state.into()
+    }
+}
+
 #[test]
 fn mode_decides_which_tables_get_a_snapshot() {
     let (before, after) = ([table(1, "a")], [table(1, "a"), table(2, "b")]);
@@ -32,7 +46,7 @@ fn mode_decides_which_tables_get_a_snapshot() {
         (SnapshotMode::Never, vec![]),
     ] {
         let first = TableRoster { tables: &before, mode }.first();
-        let state = TableRoster { tables: &after, mode }.resume(&stored(first), &[], &[]);
+        let state = TableRoster { tables: &after, mode }.resumed(&stored(first), &[], &[]);
         assert_eq!(oids(&state.pending), expected, "{mode:?}");
         assert_eq!(oids(state.joining.keys()), [2], "{mode:?}");
     }
@@ -44,7 +58,7 @@ fn restart_keeps_the_cursor_but_a_rename_starts_over() {
     let mut first =
         TableRoster { tables: &[table(1, "a"), table(2, "b"), table(3, "c")], mode }.first();
     first.scans = [1, 2, 3].map(|oid| (TableOid(oid), TableScan::default())).into();
-    let state = TableRoster { tables: &[table(1, "a"), table(2, "z")], mode }.resume(
+    let state = TableRoster { tables: &[table(1, "a"), table(2, "z")], mode }.resumed(
         &stored(first),
         &[],
         &[],
@@ -59,10 +73,10 @@ fn each_request_runs_once_and_a_cancelled_table_is_incomplete() {
         SnapshotRequest { id: 5, tables: vec![], cancel: false },
         SnapshotRequest { id: 6, tables: vec![2], cancel: true },
     ];
-    let mut state = roster.resume(&stored(roster.first()), &requests, &[]);
+    let mut state = roster.resumed(&stored(roster.first()), &requests, &[]);
     assert_eq!((oids(&state.pending), oids(&state.incomplete)), (vec![1], vec![2]));
     state.pending.clear();
-    assert_eq!(roster.resume(&stored(state.clone()), &requests, &[]), state);
+    assert_eq!(roster.resumed(&stored(state.clone()), &requests, &[]), state);
 }
 
 #[test]
@@ -72,7 +86,7 @@ fn joining_ends_with_a_stream_that_starts_past_the_reconnect_lsn() {
         let position =
             stored(TablePositions { joining: [(TableOid(1), Lsn(lsn))].into(), ..roster.first() });
         assert_eq!(awaits_reconnect(&position), has_passed, "{lsn}");
-        assert_eq!(roster.resume(&position, &[], &[]).joining.is_empty(), has_passed, "{lsn}");
+        assert_eq!(roster.resumed(&position, &[], &[]).joining.is_empty(), has_passed, "{lsn}");
     }
 }
 
@@ -80,11 +94,11 @@ fn joining_ends_with_a_stream_that_starts_past_the_reconnect_lsn() {
 fn position_of_an_earlier_release_knows_the_tables_of_its_marks() {
     let roster =
         TableRoster { tables: &[table(1, "a"), table(2, "b")], mode: SnapshotMode::NewTables };
-    assert_eq!(oids(&roster.resume(&position_at(100), &[], &[]).pending), [0; 0], "no marks");
+    assert_eq!(oids(&roster.resumed(&position_at(100), &[], &[]).pending), [0; 0], "no marks");
     let tables = [(1, CatalogRow::default())].into();
     let publications = Arc::new(vec![PublicationMark { tables, ..PublicationMark::default() }]);
     let position = PgPosition { publications, ..position_at(100) };
-    assert_eq!(oids(&roster.resume(&position, &[], &[]).pending), [2]);
+    assert_eq!(oids(&roster.resumed(&position, &[], &[]).pending), [2]);
 }
 
 #[test]

@@ -4,21 +4,17 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tidewire_cdc::stream::catalog::{CatalogObservation, ObservedTable, ReviewedRestrictions};
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
-use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::table_rules::TableMatch;
-use tidewire_cdc::tables::table_state::RestrictionChange;
-use tidewire_cdc::values::facts::TableFacts;
 use tidewire_cdc::values::visibility::Visibility;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
-use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Catalog, CatalogEntry, Fault, Lsn, TableOid};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::SourceMonitor;
 use crate::cdc::backfill::{TrackerLink, flush_wal};
-use crate::runtime::exit::{RestartReason, TableChange};
+use crate::cdc::monitor::SourceMonitor;
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
 
 /// The number of tables that one statement describes.
@@ -31,10 +27,10 @@ pub(super) struct CatalogMonitor {
     monitor: Arc<SourceMonitor>,
     reporter: Arc<JobReporter>,
     link: TrackerLink,
-    /// The names under which the stream delivers the published tables.
-    names: HashMap<TableOid, TableName>,
     /// Each table with the version at which it was read.
     descriptions: HashMap<TableOid, (String, Description)>,
+    /// The version of the table set whose rules `descriptions` follow.
+    set_version: u64,
     /// The tables for which `descriptions` was last updated, including those that are gone.
     described: Vec<TableOid>,
     /// Whether the last poll has left `descriptions` as the source had them then.
@@ -43,7 +39,6 @@ pub(super) struct CatalogMonitor {
     locks: BTreeMap<TableOid, Fault>,
     /// Passes the last observation to the decode stage, which may be busy for a long time.
     sending: Option<AbortOnDropHandle<()>>,
-    sending_restrictions: Option<AbortOnDropHandle<()>>,
     /// The fence of the last observation: the WAL position that the stream must pass before the
     /// decode stage applies that observation.
     fence: Lsn,
@@ -58,7 +53,7 @@ enum Description {
     Changed(Box<ObservedTable>),
     /// The table matches this catalog entry, which is kept instead of a second copy.
     Unchanged(Arc<CatalogEntry>),
-    /// The table has a topic that only the next startup resolves.
+    /// The table has a topic that the task does not write to.
     Unresolved,
     /// The task does not select the table.
     Excluded,
@@ -89,18 +84,16 @@ impl CatalogMonitor {
     pub(super) fn new(monitor: &Arc<SourceMonitor>, link: TrackerLink) -> Self {
         let descriptions = HashMap::new();
         let locks = BTreeMap::new();
-        let names = monitor.objects.publications.published();
         Self {
             monitor: Arc::clone(monitor),
             reporter: Arc::new(monitor.context.telemetry.jobs.register(&JOB)),
             link,
-            names,
             descriptions,
+            set_version: 0,
             described: Vec::new(),
             is_current: false,
             locks,
             sending: None,
-            sending_restrictions: None,
             fence: Lsn::ZERO,
             truncations: BTreeMap::new(),
             truncations_fence: Lsn::ZERO,
@@ -132,14 +125,6 @@ impl CatalogMonitor {
         self.is_current
     }
 
-    /// Returns the task's tables that the catalog has forgotten since startup.
-    pub(super) fn forgotten(&self) -> Vec<TableName> {
-        let known = Arc::clone(&self.link.view().tables.known);
-        let forgotten =
-            self.monitor.task_tables.iter().filter(|table| !known.contains_key(&table.oid));
-        forgotten.map(|table| table.name.clone()).collect()
-    }
-
     /// Sends an observation of the source to the decode stage, unless an earlier one has not been
     /// applied yet. `without_ddl` is the argument of [`Self::poll_without_ddl`].
     async fn compare(
@@ -148,9 +133,6 @@ impl CatalogMonitor {
         restrictions: Option<&ReviewedRestrictions>,
         without_ddl: Option<Visibility>,
     ) -> Result<(), Fault> {
-        if let Some(restrictions) = restrictions {
-            self.store_restrictions(&restrictions.changes);
-        }
         self.report_locks(sql).await?;
         let view = self.link.view();
         let has_earlier_observation =
@@ -178,22 +160,11 @@ impl CatalogMonitor {
         Ok(())
     }
 
-    /// Sends `changes` without waiting for the stream, which may be hours behind. The next listing
-    /// repeats what is not sent now.
-    fn store_restrictions(&mut self, changes: &[RestrictionChange]) {
-        if !changes.is_empty()
-            && self.sending_restrictions.as_ref().is_none_or(AbortOnDropHandle::is_finished)
-        {
-            let event = TrackerMessage::Restricted(changes.to_vec());
-            self.sending_restrictions = Some(self.link.send_in_background(vec![event]));
-        }
-    }
-
     /// Adds the tables of newly truncated topics. A truncation counts as reported only once its
     /// fence is durable, so that the next pipeline repeats a warning that this one could not
     /// commit.
     fn add_truncations(&mut self, observation: &mut CatalogObservation, view: &TrackerView) {
-        let SourceMonitor { context, feedback, task_tables, .. } = &*self.monitor;
+        let SourceMonitor { context, feedback, .. } = &*self.monitor;
         let log_ends = context.state.log_ends();
         if feedback.flushed() >= self.truncations_fence {
             log_ends.lock().mark_reported(std::mem::take(&mut self.truncations));
@@ -209,8 +180,13 @@ impl CatalogMonitor {
                 "topic {topic} has lost records: a partition's log was truncated, as after an \
                  unclean leader election"
             ));
-            let in_topic =
-                task_tables.iter().filter(|table| table.topic == topic).map(|table| table.oid);
+            let in_topic = view
+                .in_force
+                .set
+                .tables
+                .iter()
+                .filter(|table| table.topic == topic)
+                .map(|table| table.oid);
             observation
                 .lost_records
                 .extend(in_topic.filter(|oid| view.tables.catalog.contains_key(oid)));
@@ -219,7 +195,8 @@ impl CatalogMonitor {
 
     /// Shows the tables that one session has kept locked since the previous poll as waiting.
     async fn report_locks(&mut self, sql: &Sql) -> Result<(), Fault> {
-        let tables: Vec<_> = self.names.iter().map(|(oid, name)| (*oid, name)).collect();
+        let set = self.link.view().in_force.set;
+        let tables: Vec<_> = set.names.iter().map(|(oid, name)| (*oid, name)).collect();
         let mut faults: BTreeMap<_, _> =
             exclusive_lock_faults(sql, &tables).await?.into_iter().collect();
         let locks = tables.iter().filter_map(|(oid, name)| Some((*oid, faults.remove(name)?)));
@@ -241,6 +218,13 @@ impl CatalogMonitor {
         let oids: Vec<_> = entries.keys().copied().collect();
         let rejected = self.monitor.tables.rejected();
         let cached_count = self.descriptions.len();
+        let set = &view.in_force.set;
+        if set.version != self.set_version {
+            self.descriptions.retain(|oid, _| {
+                set.table(*oid).is_some() && view.in_force.changed_in(*oid) <= self.set_version
+            });
+            self.set_version = set.version;
+        }
         self.descriptions.retain(|oid, (_, description)| {
             entries.get(oid).is_some_and(|entry| description.update(entry))
         });
@@ -250,17 +234,20 @@ impl CatalogMonitor {
             _ => {
                 self.is_current = false;
                 let visibility = visibility(sql).await?;
-                let publications = self.monitor.objects.publications.names();
-                let versions = catalog::versions(sql, &oids, &publications).await?;
-                self.describe(sql, &versions, entries).await?;
+                let versions = catalog::versions(sql, &oids, &set.publication_names()).await?;
+                self.describe(sql, set, &versions, entries).await?;
                 self.described = oids;
                 self.is_current = true;
                 visibility
             }
         };
 
-        let mut observation =
-            CatalogObservation { visibility, rejected, ..CatalogObservation::default() };
+        let mut observation = CatalogObservation {
+            visibility,
+            rejected,
+            set_version: set.version,
+            ..CatalogObservation::default()
+        };
         for (oid, entry) in entries.iter() {
             match self.descriptions.get(oid).map(|(_, description)| description) {
                 None | Some(Description::Excluded) => {
@@ -280,18 +267,12 @@ impl CatalogMonitor {
         Ok(CatalogObservation { fence: fence(sql).await?, ..observation })
     }
 
-    fn has_gained_changelog(&self, table: &TableFacts) -> bool {
-        let SourceMonitor { task, objects, changelogs, .. } = &*self.monitor;
-        let rule = self.names.get(&table.oid).and_then(|name| objects.tables().rule(name));
-        !changelogs.contains(&table.oid)
-            && rule.is_some_and(|rule| changelog::applies(task, rule, table))
-    }
-
     /// Reads the tables whose versions have changed, and forgets the tables that are not in
     /// `versions`.
     async fn describe(
         &mut self,
         sql: &mut Sql,
+        set: &TableSet,
         versions: &HashMap<TableOid, String>,
         entries: &Catalog,
     ) -> Result<(), Fault> {
@@ -302,20 +283,12 @@ impl CatalogMonitor {
         for oids in outdated.chunks(DESCRIBED_TABLES) {
             let money_scale = catalog::money_scale(sql).await?;
             let tables = catalog::tables_by_oid(sql, oids).await?;
-            let mut storage =
-                catalog::storage(sql, oids, &self.monitor.objects.publications.names()).await?;
+            let mut storage = catalog::storage(sql, oids, &set.publication_names()).await?;
             for table in tables {
-                if self.has_gained_changelog(&table) {
-                    // Only startup can begin a table's changelog.
-                    let names = vec![table.name.to_string()];
-                    let reason = RestartReason::Tables(TableChange::ChangelogPossible, names);
-                    self.monitor.context.kill.restart(reason);
-                }
-
                 let oid = table.oid;
-                let name = self.names.get(&table.oid).unwrap_or(&table.name);
+                let name = set.names.get(&table.oid).unwrap_or(&table.name);
                 let Some(storage) = storage.remove(&oid) else { continue };
-                let mut description = match self.monitor.objects.tables().match_table(name)? {
+                let mut description = match set.rules.match_table(name)? {
                     TableMatch::Included(rule) => Description::Changed(Box::new(
                         ObservedTable::new(table, storage, rule, money_scale),
                     )),
