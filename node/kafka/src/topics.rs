@@ -1,6 +1,7 @@
 //! An admin client for topic metadata, configurations, offsets, ACLs and consumer groups.
 
 mod acls;
+mod batches;
 mod group_client;
 mod groups;
 mod list;

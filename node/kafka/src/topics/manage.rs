@@ -11,12 +11,14 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_delivery::acl_command::AclResource;
 use tidewire_shared::{Fault, RetryClass};
 
+use super::batches::{self, TOPICS_PER_REQUEST};
 use super::{KafkaAdmin, OffsetSpec, tuning};
 use crate::fault::KafkaError;
 use crate::ffi::{AdminMode, AlteredTopics, ConfigChanges, NewTopic, TopicConfig};
 
-/// The most topics in one request. It is small because the controller needs time for each topic.
-const TOPICS_PER_REQUEST: usize = 100;
+/// The `num.partitions` that is assumed if the brokers do not reveal theirs. It is high, because
+/// that only makes requests smaller.
+const ASSUMED_DEFAULT_PARTITIONS: u32 = 500;
 
 /// How often the leader of a new topic is asked whether it has created the topic's log.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -132,7 +134,11 @@ impl KafkaAdmin {
     ) -> Result<TopicOutcomes<bool>, Fault> {
         let mut outcomes = AlteredTopics::new();
         let total = topics.len();
-        for plans in topics.chunks_mut(TOPICS_PER_REQUEST) {
+        let default_partitions = self.default_partitions(topics, timeout);
+        let records =
+            topics.iter().map(|topic| batches::creation_records(topic, default_partitions));
+        for request in batches::requests(records) {
+            let plans = &mut topics[request];
             if mode == AdminMode::Apply
                 && let Some((last, Ok(()))) = outcomes.last()
             {
@@ -159,6 +165,20 @@ impl KafkaAdmin {
             (name, created)
         });
         Ok(results.collect())
+    }
+
+    /// Returns the brokers' `num.partitions`. Asks for it only if it affects how `topics` are
+    /// divided into requests.
+    fn default_partitions(&self, topics: &[NewTopic], timeout: Duration) -> u32 {
+        let records =
+            topics.iter().map(|topic| batches::creation_records(topic, ASSUMED_DEFAULT_PARTITIONS));
+        if topics.iter().all(|topic| topic.partitions > 0) || batches::requests(records).len() == 1
+        {
+            return ASSUMED_DEFAULT_PARTITIONS;
+        }
+        let broker = self.client.any_broker(timeout);
+        let value = broker.and_then(|id| self.client.broker_setting(id, "num.partitions", timeout));
+        value.and_then(|value| value.parse().ok()).unwrap_or(ASSUMED_DEFAULT_PARTITIONS)
     }
 
     /// Waits for at most `timeout` until a new topic's first partition has a log. The controller
@@ -259,11 +279,16 @@ impl KafkaAdmin {
         mode: AdminMode,
         timeout: Duration,
     ) -> Result<TopicOutcomes<()>, Fault> {
-        let outcomes = in_chunks(totals, |totals| {
-            self.client
-                .create_partitions(totals, mode, timeout)
-                .map_err(|error| self.admin_error(PARTITIONS, &error, &topic_names(totals), None))
-        })?;
+        let mut outcomes = AlteredTopics::new();
+        // A topic gains fewer partitions than its total, and each takes one metadata record.
+        for request in batches::requests(totals.iter().map(|(_, total)| *total as usize)) {
+            let totals = &totals[request];
+            let result = self.client.create_partitions(totals, mode, timeout);
+            let names = topic_names(totals);
+            outcomes.extend(
+                result.map_err(|error| self.admin_error(PARTITIONS, &error, &names, None))?,
+            );
+        }
         Ok(self.to_outcomes(PARTITIONS.for_change(mode), outcomes))
     }
 

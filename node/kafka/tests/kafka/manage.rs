@@ -97,6 +97,27 @@ fn validate_only_requests_change_nothing() {
 }
 
 #[test]
+fn topics_with_more_partitions_than_one_request_may_have_are_accepted() {
+    let kafka = broker();
+    let target = KafkaAdmin::new(&settings(kafka)).expect("topics");
+    let topic = |_| NewTopic {
+        name: unique_name("wide"),
+        partitions: 128,
+        replicas: Some(1),
+        configs: config(&[("retention.ms", "77000")]).into(),
+    };
+    let topics: Vec<_> = (0..99).map(topic).collect();
+    let outcomes = target.validate_create(&topics, REQUEST_TIMEOUT).expect("request");
+    let accepted: Vec<_> = topics.iter().map(|topic| (topic.name.clone(), Ok(true))).collect();
+    assert_eq!(outcomes, accepted);
+
+    let narrow = [fresh_topic(kafka, 1), fresh_topic(kafka, 1)];
+    let totals = narrow.each_ref().map(|name| (name.as_str(), 6_000));
+    let outcomes = target.validate_add_partitions(&totals, REQUEST_TIMEOUT).expect("request");
+    assert_eq!(outcomes, narrow.map(|name| (name, Ok(()))));
+}
+
+#[test]
 fn rejected_requests_report_the_reason() {
     let kafka = broker();
     let target = KafkaAdmin::new(&settings(kafka)).expect("topics");
