@@ -22,6 +22,7 @@ mod metadata_sync;
 mod offset_map;
 mod old_brokers;
 mod options;
+mod quotas;
 mod racks;
 mod reshard;
 mod rewind;

@@ -162,6 +162,9 @@ pub struct CopyPrecheck {
     pub same_name_topics: Vec<(String, Option<TopicId>)>,
     /// The target brokers' default topic configuration; empty if not reported.
     pub defaults: TopicSettings,
+    /// Set if validating the changes has used up the user's quota `controller_mutation_rate`.
+    /// `creatable` and `expandable` may then lack topics.
+    pub mutation_quota: Option<Fault>,
     /// For each missing target topic, whether the brokers would create it.
     pub creatable: Vec<(String, Result<(), Fault>)>,
     /// For each target topic with too few partitions, whether the brokers would add more.

@@ -16,6 +16,12 @@ impl Throttling {
         }
     }
 
+    /// Returns for how much longer a client is throttled.
+    pub(crate) fn remaining(&self) -> Duration {
+        let until = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()))
+    }
+
     /// Whether a client is throttled now, or was within the last `period`.
     #[must_use]
     pub fn occurred_within(&self, period: Duration) -> bool {

@@ -7,6 +7,7 @@ mod groups;
 mod list;
 mod manage;
 mod offsets;
+mod quota;
 mod tuning;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ use crate::fault::{KafkaError, kind_of};
 use crate::ffi::{ClientKind, DescribedTopic, NativeClient};
 pub use crate::ffi::{ConfigChanges, NewTopic, TopicConfig};
 use crate::side::ClusterSide;
+use crate::throttling::Throttling;
 
 /// One result per topic, in request order. `Ok(None)` means that the topic does not exist.
 pub type TopicResults<T> = Vec<(String, Result<Option<T>, Fault>)>;
@@ -132,6 +134,8 @@ pub struct KafkaAdmin {
     leader_timeout: Duration,
     /// Earlier results of [`Self::describe`], by name.
     known_topics: BTreeMap<String, TopicFacts>,
+    /// Until when the brokers throttle the creation of topics and partitions.
+    mutations: Throttling,
 }
 
 impl KafkaAdmin {
@@ -148,6 +152,7 @@ impl KafkaAdmin {
             settings: settings.clone(),
             leader_timeout: offsets::LEADER_TIMEOUT,
             known_topics: BTreeMap::new(),
+            mutations: Throttling::default(),
         })
     }
 

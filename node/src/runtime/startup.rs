@@ -1,6 +1,7 @@
 //! The interface through which the startup sequence runs the steps of a route.
 
 use tidewire_delivery::startup::{PinPolicy, StartupFact, StreamStart};
+use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::{Fault, FaultKind};
 use tokio_util::sync::CancellationToken;
 
@@ -87,6 +88,22 @@ impl StartupProgress {
             return Err(Fault::new(FaultKind::TargetBusy, "startup", "was stopped"));
         }
         self.show(format!("creating topics: {created} of {total}"));
+        Ok(())
+    }
+
+    /// Like [`Self::show_created_topics`], but names the quota if `target` waits for it.
+    pub(crate) fn show_topic_changes(
+        &self,
+        target: &KafkaAdmin,
+        done: usize,
+        total: usize,
+    ) -> Result<(), Fault> {
+        if target.mutation_quota().is_none() || self.ended.is_cancelled() {
+            return self.show_created_topics(done, total);
+        }
+        self.show(format!(
+            "creating topics: {done} of {total}, waiting for the quota controller_mutation_rate"
+        ));
         Ok(())
     }
 }

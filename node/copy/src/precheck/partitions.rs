@@ -76,7 +76,13 @@ pub(super) fn exist(context: &CopyContext<'_>) -> PrecheckFinding {
             "add brokers to the target, or create the target topics manually",
         );
     }
-    PrecheckFinding::pass(found)
+    match &context.facts.mutation_quota {
+        Some(quota) => {
+            let message = format!("the target brokers {}", quota.message);
+            PrecheckFinding::warn(found, message, &quota.remedy)
+        }
+        None => PrecheckFinding::pass(found),
+    }
 }
 
 /// Checks that every target topic is writable and has as many partitions as its source.

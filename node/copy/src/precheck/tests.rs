@@ -151,6 +151,7 @@ fn facts() -> CopyPrecheck {
         target,
         same_name_topics: Vec::new(),
         defaults: settings(&[]),
+        mutation_quota: None,
         creatable: Vec::new(),
         expandable: Vec::new(),
         transactions: Ok(()),

@@ -67,6 +67,7 @@ pub fn inspect(
         listed: source.listed,
         target: EndpointFacts { cluster: target.cluster, ..topics },
         defaults,
+        mutation_quota: target.client.as_ref().and_then(KafkaAdmin::mutation_quota),
         creatable: target.creatable,
         expandable: target.expandable,
         transactions: target.transactions,

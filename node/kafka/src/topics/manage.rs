@@ -25,8 +25,8 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the brokers get to show that they still answer, after a request has timed out.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Receives the number of topics that have been created, and their total. An error ends the
-/// creation.
+/// Receives the number of topics that have been created or expanded, and their total: before each
+/// request, and repeatedly during a wait for [`KafkaAdmin::mutation_quota`]. An error ends the work.
 pub type CreationProgress<'a> = &'a dyn Fn(usize, usize) -> Result<(), Fault>;
 
 /// One result per topic, in request order.
@@ -79,7 +79,7 @@ impl KafkaAdmin {
     /// Creates topics and waits for the controller to confirm them; other brokers may learn of them
     /// later. The result is `false` for a topic that already exists. A topic whose settings are
     /// rejected is retried without the optional ones. Many topics take several requests, each of
-    /// which has the whole `timeout`.
+    /// which has the whole `timeout`. Waits for [`Self::mutation_quota`] before each request.
     ///
     /// # Errors
     ///
@@ -107,7 +107,8 @@ impl KafkaAdmin {
         self.create_with_mode(topics, AdminMode::Apply, progress, timeout)
     }
 
-    /// Validates [`Self::create`] without creating anything (Kafka 0.10.2 or later).
+    /// Validates [`Self::create`] without creating anything (Kafka 0.10.2 or later). Once a
+    /// request has used up the [quota](Self::mutation_quota), the remaining topics get no result.
     ///
     /// # Errors
     ///
@@ -144,11 +145,11 @@ impl KafkaAdmin {
             {
                 self.wait_for_log(last, timeout);
             }
-            progress(outcomes.len(), total)?;
-            let result = self.create_with_fallbacks(plans, mode, timeout);
-            let names: Vec<&str> = plans.iter().map(|plan| plan.name.as_str()).collect();
-            outcomes
-                .extend(result.map_err(|error| self.admin_error(CREATE, &error, &names, None))?);
+            self.wait_for_quota(mode, || progress(outcomes.len(), total))?;
+            outcomes.extend(self.create_with_fallbacks(plans, mode, timeout)?);
+            if self.ends_validation(mode) {
+                break;
+            }
         }
 
         let results = outcomes.into_iter().map(|(name, outcome)| {
@@ -204,9 +205,9 @@ impl KafkaAdmin {
         plans: &mut [NewTopic],
         mode: AdminMode,
         timeout: Duration,
-    ) -> Result<AlteredTopics, KafkaError> {
+    ) -> Result<AlteredTopics, Fault> {
         let deadline = Instant::now() + timeout;
-        let mut outcomes = self.client.create_topics(plans, mode, timeout)?;
+        let mut outcomes = self.request_creation(plans, mode, timeout)?;
 
         for is_optional in tuning::FALLBACKS {
             let mut retries = Vec::new();
@@ -229,13 +230,25 @@ impl KafkaAdmin {
             }
             if !retries.is_empty() {
                 let remaining = deadline.saturating_duration_since(Instant::now());
-                let retried = self.client.create_topics(&retries, mode, remaining)?;
+                let retried = self.request_creation(&retries, mode, remaining)?;
                 for (outcome, retried_outcome) in rejected.into_iter().zip(retried) {
                     *outcome = retried_outcome;
                 }
             }
         }
         Ok(outcomes)
+    }
+
+    fn request_creation(
+        &self,
+        plans: &[NewTopic],
+        mode: AdminMode,
+        timeout: Duration,
+    ) -> Result<AlteredTopics, Fault> {
+        self.mutation_client()?.create_topics(plans, mode, timeout).map_err(|error| {
+            let names: Vec<&str> = plans.iter().map(|plan| plan.name.as_str()).collect();
+            self.admin_error(CREATE, &error, &names, None)
+        })
     }
 
     /// Like [`Self::create`], but fails with the first per-topic error.
@@ -255,12 +268,13 @@ impl KafkaAdmin {
     pub fn add_partitions(
         &self,
         totals: &[(&str, u32)],
+        progress: CreationProgress<'_>,
         timeout: Duration,
     ) -> Result<TopicOutcomes<()>, Fault> {
-        self.add_partitions_with_mode(totals, AdminMode::Apply, timeout)
+        self.add_partitions_with_mode(totals, AdminMode::Apply, progress, timeout)
     }
 
-    /// Validates [`Self::add_partitions`] without changing anything.
+    /// Validates [`Self::add_partitions`], in the way of [`Self::validate_create`].
     ///
     /// # Errors
     ///
@@ -270,24 +284,29 @@ impl KafkaAdmin {
         totals: &[(&str, u32)],
         timeout: Duration,
     ) -> Result<TopicOutcomes<()>, Fault> {
-        self.add_partitions_with_mode(totals, AdminMode::ValidateOnly, timeout)
+        self.add_partitions_with_mode(totals, AdminMode::ValidateOnly, &|_, _| Ok(()), timeout)
     }
 
     fn add_partitions_with_mode(
         &self,
         totals: &[(&str, u32)],
         mode: AdminMode,
+        progress: CreationProgress<'_>,
         timeout: Duration,
     ) -> Result<TopicOutcomes<()>, Fault> {
         let mut outcomes = AlteredTopics::new();
         // A topic gains fewer partitions than its total, and each takes one metadata record.
         for request in batches::requests(totals.iter().map(|(_, total)| *total as usize)) {
+            self.wait_for_quota(mode, || progress(outcomes.len(), totals.len()))?;
             let totals = &totals[request];
-            let result = self.client.create_partitions(totals, mode, timeout);
+            let result = self.mutation_client()?.create_partitions(totals, mode, timeout);
             let names = topic_names(totals);
             outcomes.extend(
                 result.map_err(|error| self.admin_error(PARTITIONS, &error, &names, None))?,
             );
+            if self.ends_validation(mode) {
+                break;
+            }
         }
         Ok(self.to_outcomes(PARTITIONS.for_change(mode), outcomes))
     }

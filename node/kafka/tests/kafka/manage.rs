@@ -1,8 +1,9 @@
 //! Tests topic administration, offset lookup and codec detection.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::codec::codec_of;
@@ -11,7 +12,9 @@ use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{FaultKind, TopicId};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
-use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, settings, unique_name};
+use crate::broker::{
+    REQUEST_TIMEOUT, broker, exclusive_broker, fresh_topic, settings, unique_name,
+};
 use crate::source::source;
 use crate::wait_until;
 
@@ -59,11 +62,13 @@ fn creates_matching_topic_and_alters_it() {
     wait_until("the altered settings", || {
         target.config_overrides(&[&copy.name], REQUEST_TIMEOUT).expect("configs")[0].1 == expected
     });
-    let grown =
-        target.add_partitions(&[(copy.name.as_str(), 5)], REQUEST_TIMEOUT).expect("request");
+    let grown = target
+        .add_partitions(&[(copy.name.as_str(), 5)], &|_, _| Ok(()), REQUEST_TIMEOUT)
+        .expect("request");
     assert_eq!(grown[0].1, Ok(()));
-    let fault =
-        target.add_partitions(&[(copy.name.as_str(), 2)], REQUEST_TIMEOUT).expect("request");
+    let fault = target
+        .add_partitions(&[(copy.name.as_str(), 2)], &|_, _| Ok(()), REQUEST_TIMEOUT)
+        .expect("request");
     let fault = fault[0].1.clone().expect_err("fewer");
     assert_eq!(fault.kind, FaultKind::Configuration, "{fault:?}");
     assert!(fault.remedy.text().contains("increased"), "{fault:?}");
@@ -115,6 +120,43 @@ fn topics_with_more_partitions_than_one_request_may_have_are_accepted() {
     let totals = narrow.each_ref().map(|name| (name.as_str(), 6_000));
     let outcomes = target.validate_add_partitions(&totals, REQUEST_TIMEOUT).expect("request");
     assert_eq!(outcomes, narrow.map(|name| (name, Ok(()))));
+}
+
+#[test]
+fn mutation_quota_is_named_and_delays_only_the_next_creation() {
+    let kafka = exclusive_broker();
+    let alter = format!("--bootstrap-server {} --alter --client-defaults", kafka.bootstrap());
+    kafka.configs_tool(&format!("{alter} --add-config controller_mutation_rate=1")).expect("quota");
+    let target = KafkaAdmin::new(&settings(&kafka)).expect("topics");
+    let topic = |partitions| NewTopic {
+        name: unique_name("throttled"),
+        partitions,
+        replicas: Some(1),
+        configs: config(&[]).into(),
+    };
+
+    // The quota allows a burst of about ten partitions, and charges validations too.
+    wait_until("the quota is used up", || {
+        target.validate_create(&[topic(8)], REQUEST_TIMEOUT).expect("request");
+        target.mutation_quota().is_some()
+    });
+    let validated = target.validate_create(&[topic(3)], Duration::from_secs(2)).expect("request");
+    assert_eq!(validated[0].1, Ok(true));
+    assert_eq!(target.count_brokers(Duration::from_secs(2)), Ok(1));
+
+    let quota = Cell::new(None);
+    let progress = |_, _| {
+        quota.set(quota.take().or_else(|| target.mutation_quota()));
+        Ok(())
+    };
+    let created = target.create_reducing(&mut [topic(1)], &progress, REQUEST_TIMEOUT);
+    kafka
+        .configs_tool(&format!("{alter} --delete-config controller_mutation_rate"))
+        .expect("quota");
+    assert_eq!(created.expect("request")[0].1, Ok(true));
+    let quota = quota.take().expect("the creation has waited");
+    assert_eq!(quota.kind, FaultKind::TargetBusy);
+    assert!(quota.message.contains("controller_mutation_rate"), "{quota}");
 }
 
 #[test]

@@ -113,7 +113,9 @@ fn kafka_0_10_is_readable_and_reports_unsupported_operations() {
     let fault = fault[0].clone().expect_err("too old");
     assert_eq!(fault.kind, FaultKind::SourceState, "{fault:?}");
     assert!(fault.message.contains("0.11"), "{fault:?}");
-    let fault = topics.add_partitions(&[("orders", 3)], REQUEST_TIMEOUT).expect_err("too old");
+    let fault = topics
+        .add_partitions(&[("orders", 3)], &|_, _| Ok(()), REQUEST_TIMEOUT)
+        .expect_err("too old");
     assert!(fault.message.contains("1.0"), "{fault:?}");
     let changes = BTreeMap::from([("retention.ms".to_owned(), None)]);
     let fault = topics.alter_configs(&[("orders", changes)], REQUEST_TIMEOUT).expect_err("too old");
@@ -143,7 +145,8 @@ fn check_alter(topics: &KafkaAdmin) {
         expected.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     wait_until("the altered settings", || overrides(topics) == expected);
     assert_eq!(
-        topics.add_partitions(&[("made", 3)], REQUEST_TIMEOUT).expect("request")[0].1,
+        topics.add_partitions(&[("made", 3)], &|_, _| Ok(()), REQUEST_TIMEOUT).expect("request")[0]
+            .1,
         Ok(())
     );
     assert_eq!(

@@ -87,8 +87,11 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
     let fault =
         topics.create(&[new], REQUEST_TIMEOUT).expect("request").remove(0).1.expect_err("topic");
     assert!(fault.remedy.text().contains("Create"), "{fault:?}");
-    let fault =
-        topics.add_partitions(&[("mine", 2)], REQUEST_TIMEOUT).expect("request").remove(0).1;
+    let fault = topics
+        .add_partitions(&[("mine", 2)], &|_, _| Ok(()), REQUEST_TIMEOUT)
+        .expect("request")
+        .remove(0)
+        .1;
     assert!(fault.expect_err("partitions").remedy.text().contains("Alter"));
     let changes = BTreeMap::from([("retention.ms".to_owned(), None)]);
     let fault =

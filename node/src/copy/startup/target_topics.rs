@@ -172,7 +172,7 @@ impl TargetPreparation<'_> {
         }
 
         let wanted = plans.clone();
-        let progress = &|created, total| self.progress.show_created_topics(created, total);
+        let progress = &|created, total| self.show_progress(created, total);
         let outcomes = self.target.create_reducing(&mut plans, progress, REQUEST_TIMEOUT)?;
         for ((name, created), (wanted, plan)) in
             outcomes.into_iter().zip(wanted.into_iter().zip(plans))
@@ -191,6 +191,10 @@ impl TargetPreparation<'_> {
             }
         }
         Ok(true)
+    }
+
+    fn show_progress(&self, done: usize, total: usize) -> Result<(), Fault> {
+        self.progress.show_topic_changes(self.target, done, total)
     }
 
     fn ensure_dead_letter_topic(&self) -> Result<(), Fault> {
@@ -243,9 +247,9 @@ impl TargetPreparation<'_> {
             return Ok(false);
         }
 
-        for ((_, partitions), (name, result)) in
-            undersized.iter().zip(self.target.add_partitions(&undersized, REQUEST_TIMEOUT)?)
-        {
+        let progress = &|expanded, total| self.show_progress(expanded, total);
+        let outcomes = self.target.add_partitions(&undersized, progress, REQUEST_TIMEOUT)?;
+        for ((_, partitions), (name, result)) in undersized.iter().zip(outcomes) {
             match result {
                 Ok(()) => {
                     log_lines
