@@ -130,6 +130,12 @@ fn assert_identical(originals: &[Record], copies: &[Record], count: usize) {
     assert!(proof.holds(), "{proof}");
 }
 
+/// Returns how many pipelines the task's shards have started, according to the task log.
+fn pipelines_started(task: &CopyTask) -> usize {
+    let log = task.run("logs");
+    log.lines().filter(|line| line.contains("copying ") && !line.contains("also copying")).count()
+}
+
 /// Waits until a topic has `count` partitions. A task catches up without its empty ones.
 #[track_caller]
 fn wait_for_partitions(kafka: &Broker, topic: &str, count: usize) {

@@ -1,6 +1,7 @@
 //! Confines permanent errors to the topic or partition that they name.
 //!
-//! A shard that meets such an error *blocks* that topic or partition and restarts without it.
+//! A shard that meets such an error *blocks* that topic or partition and continues without it,
+//! after a restart if its pipeline reads it.
 //! Blocks are not stored: the next owner meets the same errors. The exception is a log that no
 //! longer continues from the shard's position, because the evidence can disappear as the log grows.
 
@@ -13,8 +14,8 @@ use super::layout::CopyLayout;
 
 /// With more blocks than this, the cause is not confined to some topics, and the task fails.
 const BLOCKS_MAX: usize = 1_000;
-/// The maximum number of blocks that one round retries. Each retried block that is still necessary
-/// costs a restart.
+/// The maximum number of blocks that one round retries. A retried block whose cause shows only
+/// in the pipeline, such as a rejected record, costs a restart.
 const RETRIES_PER_ROUND: usize = 8;
 const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(120);
@@ -47,9 +48,15 @@ impl BlockedTopics {
         Self { paused, ..Self::default() }
     }
 
-    /// Removes the blocked and paused topics and partitions from a layout.
+    /// Like [`Self::leave_out`], for a new attempt, which cannot meet the errors of these blocks.
     pub fn apply(&mut self, layout: CopyLayout) -> CopyLayout {
         self.is_changed = false;
+        self.leave_out(layout)
+    }
+
+    /// Removes the blocked and paused topics and partitions from a layout.
+    #[must_use]
+    pub fn leave_out(&self, layout: CopyLayout) -> CopyLayout {
         let blocked = self.active.iter().map(|block| (block.topic.clone(), block.partition));
         layout.without(blocked.chain(self.paused.iter().map(|topic| (topic.clone(), None))))
     }
@@ -113,7 +120,7 @@ impl BlockedTopics {
         !self.rechecked.is_empty()
     }
 
-    /// Returns how long a pipeline runs before [`Self::retry`], or `None` if no block can end
+    /// Returns how long a shard waits before [`Self::retry`], or `None` if no block can end
     /// without a rewind or a new revision.
     #[must_use]
     pub fn retry_interval(&self) -> Option<Duration> {

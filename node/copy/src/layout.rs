@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::documents::spec::{MatchError, TopicRule, target_of};
-use tidewire_shared::{Clearing, Fault, FaultKind, Remedy, ShardRank, TopicId};
+use tidewire_shared::{Clearing, Fault, FaultKind, KafkaPosition, Remedy, ShardRank, TopicId};
 
 /// Metadata of a source topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +51,12 @@ pub struct CopyLayout {
     cluster: Option<String>,
     /// Blocked partitions by source topic. `None` stands for all of them.
     blocked: BTreeMap<String, BTreeSet<Option<u32>>>,
+    /// The partitions that [`Self::beyond`] has left out.
+    read: ReadPartitions,
 }
+
+/// The partitions that a pipeline reads, by source topic.
+pub type ReadPartitions = BTreeMap<String, BTreeSet<u32>>;
 
 impl CopyLayout {
     /// Applies `rules` to the listed source topics, for one shard.
@@ -91,6 +96,7 @@ impl CopyLayout {
             rank,
             cluster: None,
             blocked: BTreeMap::new(),
+            read: ReadPartitions::new(),
         })
     }
 
@@ -112,6 +118,22 @@ impl CopyLayout {
         self
     }
 
+    /// Leaves out the partitions that a running pipeline already reads. The remaining ones have to
+    /// join it, and pass the same checks as at a startup.
+    #[must_use]
+    pub fn beyond(self, read: ReadPartitions) -> Self {
+        Self { read, ..self }
+    }
+
+    /// Whether a block covers a partition that the pipeline already reads.
+    #[must_use]
+    pub fn blocks_read_partition(&self) -> bool {
+        self.blocked.keys().any(|topic| {
+            let mut read = self.read.get(topic).into_iter().flatten();
+            read.any(|partition| self.is_blocked(topic, Some(*partition)))
+        })
+    }
+
     /// Whether a partition is blocked, or with `None`, the whole topic.
     #[must_use]
     pub fn is_blocked(&self, topic: &str, partition: Option<u32>) -> bool {
@@ -126,13 +148,13 @@ impl CopyLayout {
         self.cluster.as_ref()
     }
 
-    /// Rebuilds this shard's layout from a new topic listing.
+    /// Rebuilds this shard's layout from a new topic listing, without any blocks.
     ///
     /// # Errors
     /// See [`CopyLayout::new`].
     pub fn refreshed(&self, listed: &[SourceTopic]) -> Result<Self, Fault> {
         let layout = Self::new(&self.rules, listed, self.rank)?;
-        Ok(Self { cluster: self.cluster.clone(), blocked: self.blocked.clone(), ..layout })
+        Ok(Self { cluster: self.cluster.clone(), ..layout })
     }
 
     /// Whether the rules select this topic name, whether or not the topic exists. The rules can
@@ -179,13 +201,21 @@ impl CopyLayout {
         if active.is_empty() { BTreeSet::from([0]) } else { active }
     }
 
-    /// Whether the shard has a partition that it did not have in `before`.
+    /// Whether both layouts have the same topic names and partition counts.
     #[must_use]
-    pub fn has_more_than(&self, before: &Self) -> bool {
-        self.partitions().any(|at| {
-            let known = before.find(&at.copied.source.name);
-            known.is_none_or(|known| known.source.partitions <= at.partition)
-        })
+    pub fn has_same_partitions(&self, other: &Self) -> bool {
+        let is_same = |(one, other): (&CopiedTopic, &CopiedTopic)| {
+            one.source.name == other.source.name && one.source.partitions == other.source.partitions
+        };
+        self.topics.len() == other.topics.len()
+            && self.topics.iter().zip(&other.topics).all(is_same)
+    }
+
+    /// Whether the shard needs no pipeline. The partitions of deleted and cut-over topics are only
+    /// in its `position`, and still have to be reported.
+    #[must_use]
+    pub fn needs_no_pipeline(&self, position: &KafkaPosition) -> bool {
+        self.is_shard_empty() && position.topics.values().all(|topic| topic.partitions.is_empty())
     }
 
     /// Returns all of the task's topics, sorted by source name.
@@ -266,10 +296,12 @@ impl CopyLayout {
         shard_of(topic, partition, self.rank.count) == self.rank.number
     }
 
-    /// Whether the partition is assigned to this shard and not blocked.
+    /// Whether the partition is assigned to this shard, and is neither blocked nor already read.
     #[must_use]
     pub fn copies(&self, topic: &str, partition: u32) -> bool {
-        self.owns(topic, partition) && !self.is_blocked(topic, Some(partition))
+        self.owns(topic, partition)
+            && !self.is_blocked(topic, Some(partition))
+            && !self.read.get(topic).is_some_and(|read| read.contains(&partition))
     }
 
     /// Returns the name of the source topic that is copied to `target`.

@@ -47,7 +47,8 @@ pub use groups::{
 };
 pub use histories::PartitionHistories;
 pub use layout::{
-    CopiedPartition, CopiedTopic, CopyLayout, SourceTopic, selected_topics, shard_of,
+    CopiedPartition, CopiedTopic, CopyLayout, ReadPartitions, SourceTopic, selected_topics,
+    shard_of,
 };
 pub use new_partitions::{NewPartitions, has_new_partitions, new_topics};
 pub use predecessors::{LastPosition, PredecessorPositions};

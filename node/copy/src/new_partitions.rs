@@ -1,9 +1,9 @@
-//! Assigns start offsets to topics and partitions that were added since the shard's last claim.
+//! Assigns start offsets to topics and partitions that are not in the shard's position yet.
 //!
-//! As on a first start, the offsets are committed in a claim before anything is copied, and the
-//! `existingData` policy is applied to the targets of new topics. The claim ensures that the policy
-//! is applied only once: after a crash, the next owner cannot mistake copied or aborted records for
-//! pre-existing data.
+//! As on a first start, the offsets are committed before anything is copied, and the
+//! `existingData` policy is applied to the targets of new topics. That commit ensures that the
+//! policy is applied only once: after a crash, the next owner cannot mistake copied or aborted
+//! records for pre-existing data.
 //!
 //! The policy does not apply to a partition added to a known topic, because the task itself
 //! expanded the target topic.
@@ -69,11 +69,12 @@ impl NewPartitions<'_> {
 
 #[cfg(test)]
 mod tests {
+    use tidewire_delivery::startup::{PositionEntry, SourcePartition};
     use tidewire_shared::documents::spec::TopicRule;
-    use tidewire_shared::{FaultKind, ShardRank, TopicId};
+    use tidewire_shared::{Epoch, FaultKind, ShardRank, TopicId};
 
     use super::*;
-    use crate::SourceTopic;
+    use crate::{CopyProgress, SourceTopic};
 
     fn layout(topics: &[(&str, u32)]) -> CopyLayout {
         let topic = |(name, partitions): &(&str, u32)| SourceTopic {
@@ -139,6 +140,38 @@ mod tests {
         assert!(has_new_partitions(&now, &before) && new_topics(&now, &before).next().is_none());
         let grown = extended_position(&now, &before, ExistingData::Stop, &[]).expect("grows");
         assert_eq!(grown.of("clicks", 1).map(|at| at.next), Some(10));
+    }
+
+    #[test]
+    fn running_shard_adopts_new_offsets_and_keeps_its_own_progress() {
+        let claim = PositionEntry {
+            serial: 1,
+            epoch: Epoch(1),
+            claim: true,
+            position: copied(&[("orders", 1)]),
+            topics: Vec::new(),
+        };
+        let mut progress = CopyProgress::new(&claim);
+        progress.add_slots(&layout(&[("orders", 1)]), &[SourcePartition::new("orders", 0, 10)]);
+        progress.accept(0, 30, None).expect("accepted");
+        progress.seal().expect("sealed");
+        progress.committed().expect("committed");
+
+        let read = [("orders".to_owned(), [0].into())].into();
+        let joining = layout(&[("clicks", 1), ("orders", 2)]).beyond(read);
+        assert_eq!(joining.partitions().map(|at| at.partition).collect::<Vec<_>>(), [0, 1]);
+        let target = [filled(0, 3, 9)];
+        let prepared = extended_position(&joining, &claim.position, ExistingData::Rewrite, &target)
+            .expect("a position");
+        assert_eq!(progress.adopt(&prepared), ["clicks", "orders"].map(str::to_owned).into());
+
+        let sealed = &progress.seal().expect("sealed").expect("has changed").position;
+        let offsets = [("clicks", 0), ("orders", 0), ("orders", 1)]
+            .map(|(topic, partition)| sealed.of(topic, partition).map(|at| at.next));
+        assert_eq!(offsets, [Some(10), Some(30), Some(10)]);
+        assert_eq!(sealed.clearing, prepared.clearing);
+        progress.committed().expect("committed");
+        assert!(progress.adopt(&prepared).is_empty() && !progress.is_dirty());
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_delivery::startup::{PositionEntry, SourcePartition};
+use tidewire_delivery::startup::{PositionEntry, SourcePartition, TopicPin};
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, TopicId};
 
 use super::layout::CopyLayout;
@@ -20,7 +20,7 @@ pub struct CopyProgress {
     is_sealed: bool,
     /// The partitions being consumed, indexed by slot.
     slots: Vec<Slot>,
-    /// The slots that the next position record updates. For the first record, these are all slots.
+    /// The slots that the next position record updates. These include all new slots.
     changed_slots: BTreeSet<usize>,
     /// Whether the position has changed since the latest position record.
     dirty: bool,
@@ -53,37 +53,90 @@ impl Slot {
 }
 
 impl CopyProgress {
-    /// Resumes from a claim. Slot numbers are indexes into `starts`.
+    /// Resumes from a claim, without any slots.
     #[must_use]
-    pub fn resume(
-        claim: &PositionEntry<KafkaPosition>,
-        layout: &CopyLayout,
-        starts: &[SourcePartition],
-    ) -> Self {
-        let mut durable = claim.position.clone();
-        // Pending deletions complete before copying starts.
-        durable.clearing.retain(|clearing| layout.defers(clearing));
-        let cleared = durable.clearing.len() < claim.position.clearing.len();
+    pub fn new(claim: &PositionEntry<KafkaPosition>) -> Self {
+        let mut entry = PositionEntry { claim: false, ..claim.clone() };
+        // An inherited claim has its predecessors' pins after its own.
+        entry.topics.sort_by(|one, other| one.name.cmp(&other.name));
+        Self {
+            entry,
+            is_sealed: false,
+            slots: Vec::new(),
+            changed_slots: BTreeSet::new(),
+            dirty: false,
+        }
+    }
+
+    /// Appends a slot for each of `starts`. Their pending deletions must be complete.
+    pub fn add_slots(&mut self, layout: &CopyLayout, starts: &[SourcePartition]) {
+        let position = &mut self.entry.position;
+        let pending_deletions = position.clearing.len();
+        position.clearing.retain(|clearing| layout.defers(clearing));
+        let cleared = position.clearing.len() < pending_deletions;
         // A position record is due if the claim lacks a target name, which earlier releases did not
         // record, or the current cluster ID.
         let unrecorded =
             starts.iter().any(|start| {
-                durable.topics.get(&start.topic).is_some_and(|known| known.target.is_none())
-            }) || layout.cluster().is_some_and(|now| durable.cluster.as_ref() != Some(now));
-        durable.cluster = layout.cluster().cloned().or(durable.cluster);
+                position.topics.get(&start.topic).is_some_and(|known| known.target.is_none())
+            }) || layout.cluster().is_some_and(|now| position.cluster.as_ref() != Some(now));
+        position.cluster = layout.cluster().cloned().or_else(|| position.cluster.take());
 
-        Self {
-            entry: PositionEntry {
-                claim: false,
-                position: durable,
-                topics: claim.topics.clone(),
-                ..*claim
-            },
-            is_sealed: false,
-            slots: starts.iter().map(|start| Slot::new(start, layout, &claim.position)).collect(),
-            changed_slots: (0..starts.len()).collect(),
-            dirty: cleared || unrecorded,
+        self.changed_slots.extend(self.slots.len()..self.slots.len() + starts.len());
+        self.slots.extend(starts.iter().map(|start| Slot::new(start, layout, position)));
+        self.dirty |= cleared || unrecorded;
+    }
+
+    /// Takes over what `prepared` says about the partitions that have no slot. Its offsets of the
+    /// other partitions are outdated. Returns the source topics that have changed.
+    pub fn adopt(&mut self, prepared: &KafkaPosition) -> BTreeSet<String> {
+        let position = &mut self.entry.position;
+        let read: BTreeSet<_> =
+            self.slots.iter().map(|slot| (slot.topic.as_str(), slot.partition)).collect();
+        let mut changed = BTreeSet::new();
+        for (name, prepared) in &prepared.topics {
+            let before = position.topics.get(name).cloned();
+            let topic = position.topics.entry(name.clone()).or_insert_with(|| prepared.clone());
+            if !topic.id.is_known() {
+                topic.id = prepared.id;
+            }
+            topic.target = topic.target.take().or_else(|| prepared.target.clone());
+            topic.diverged.extend(&prepared.diverged);
+            for (&partition, at) in &prepared.partitions {
+                if !read.contains(&(name.as_str(), partition)) {
+                    topic.partitions.insert(partition, *at);
+                    topic
+                        .maps
+                        .extend(prepared.maps.get(&partition).map(|map| (partition, map.clone())));
+                }
+            }
+            if before.as_ref() != Some(topic) {
+                changed.insert(name.clone());
+            }
         }
+
+        self.dirty |= !changed.is_empty() || position.clearing != prepared.clearing;
+        position.clearing.clone_from(&prepared.clearing);
+        changed
+    }
+
+    /// Replaces the pins, which must be sorted by name. Returns those that are new or have changed.
+    pub fn set_pins<'p>(&mut self, pins: &'p [TopicPin]) -> Vec<&'p TopicPin> {
+        let before = std::mem::replace(&mut self.entry.topics, pins.to_vec());
+        let is_known = |pin: &TopicPin| {
+            let found = before.binary_search_by(|known| known.name.cmp(&pin.name));
+            found.is_ok_and(|index| before[index] == *pin)
+        };
+        let changed: Vec<_> = pins.iter().filter(|pin| !is_known(pin)).collect();
+        self.dirty |= !changed.is_empty();
+        changed
+    }
+
+    /// Returns the latest position record, with the changes of [`Self::adopt`] and
+    /// [`Self::set_pins`].
+    #[must_use]
+    pub fn entry(&self) -> &PositionEntry<KafkaPosition> {
+        &self.entry
     }
 
     /// Whether there is progress to commit.

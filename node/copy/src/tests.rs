@@ -294,7 +294,8 @@ fn changed_target_name_stops_the_copy() {
     };
     let topics = Vec::new();
     let claim = PositionEntry { serial: 4, epoch: Epoch(2), claim: true, position, topics };
-    let mut progress = CopyProgress::resume(&claim, &layout, &starts);
+    let mut progress = CopyProgress::new(&claim);
+    progress.add_slots(&layout, &starts);
     let sealed = progress.seal().expect("sealed").cloned().expect("there is something to record");
     assert_eq!(sealed.position.topics["orders"].target.as_deref(), Some("far.orders"));
 }
@@ -370,7 +371,9 @@ fn progress() -> CopyProgress {
     };
     let topics = Vec::new();
     let claim = PositionEntry { serial: 4, epoch: Epoch(2), claim: true, position, topics };
-    CopyProgress::resume(&claim, &layout, &starts)
+    let mut progress = CopyProgress::new(&claim);
+    progress.add_slots(&layout, &starts);
+    progress
 }
 
 #[test]

@@ -24,17 +24,16 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 const UNCOMPACTED_RENEWAL_INTERVAL: Duration = Duration::from_mins(2);
 
 /// Tracks for how long each partition of a shard has been behind.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TombstoneWatch {
-    topics: Vec<WatchedTopic>,
+    topics: BTreeMap<String, WatchedTopic>,
     /// The state of each partition, indexed by its slot in the shard.
     partitions: Vec<Completeness>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct WatchedTopic {
-    name: String,
-    slots: Range<usize>,
+    slots: Vec<usize>,
     /// The topic's [`tombstone_retention`].
     retention: Option<Duration>,
     /// Whether a partition of the topic is blocked. The recorded time must then not advance.
@@ -78,49 +77,47 @@ impl Completeness {
 }
 
 impl TombstoneWatch {
-    /// Resumes from `position`. `configs` has the effective configuration of the source topics.
-    #[must_use]
-    pub fn new(
+    /// Appends a slot for each of `starts`, which resume from `position`. `configs` has the
+    /// effective configuration of their source topics.
+    pub fn add_slots(
+        &mut self,
         position: &KafkaPosition,
         layout: &CopyLayout,
         starts: &[SourcePartition],
         configs: &BTreeMap<String, BTreeMap<String, String>>,
         now: WallTime,
-    ) -> Self {
-        let mut watch = Self { topics: Vec::new(), partitions: Vec::new() };
+    ) {
         for of_topic in starts.chunk_by(|a, b| a.topic == b.topic) {
             let Some(name) = of_topic.first().map(|start| &start.topic) else { continue };
             let recorded = position.topics.get(name);
             let recorded_at =
                 WallTime::from_millis(recorded.map_or(0, |recorded| recorded.complete_at_ms));
             let at = if recorded_at > WallTime::default() { recorded_at } else { now };
-            let first = watch.partitions.len();
-            watch.partitions.resize(first + of_topic.len(), Completeness { at, goal: None });
+            let first = self.partitions.len();
+            self.partitions.resize(first + of_topic.len(), Completeness { at, goal: None });
 
-            let mut known = recorded.into_iter().flat_map(|recorded| recorded.partitions.keys());
             let is_missed = recorded.is_some_and(|topic| topic.missed_tombstones);
-            watch.topics.push(WatchedTopic {
-                name: name.clone(),
-                slots: first..watch.partitions.len(),
-                retention: configs.get(name).and_then(tombstone_retention),
-                has_blocked_partition: known
-                    .any(|partition| layout.is_blocked(name, Some(*partition))),
+            let topic = self.topics.entry(name.clone()).or_insert_with(|| WatchedTopic {
                 recorded_at,
                 is_missed,
                 is_miss_recorded: is_missed,
+                ..WatchedTopic::default()
             });
+            topic.slots.extend(first..self.partitions.len());
+            topic.retention = configs.get(name).and_then(tombstone_retention);
+            let mut known = recorded.into_iter().flat_map(|recorded| recorded.partitions.keys());
+            topic.has_blocked_partition =
+                known.any(|partition| layout.is_blocked(name, Some(*partition)));
         }
-        watch
     }
 
     /// Updates every slot with its known unread offsets. Returns whether a position must be
     /// recorded.
     pub fn observe(&mut self, now: WallTime, unread: impl Fn(usize) -> Range<i64>) -> bool {
         let mut is_due = false;
-        for topic in &mut self.topics {
-            let partitions = self.partitions.iter_mut().enumerate();
-            let partitions = partitions.skip(topic.slots.start).take(topic.slots.len());
-            let behind = partitions.map(|(slot, watch)| watch.observe(now, unread(slot))).max();
+        for topic in self.topics.values_mut() {
+            let slots = topic.slots.iter();
+            let behind = slots.map(|&slot| self.partitions[slot].observe(now, unread(slot))).max();
             let Some(retention) = topic.retention else { continue };
             if !topic.is_missed && behind.is_some_and(|behind| behind > retention) {
                 topic.is_missed = true;
@@ -135,15 +132,15 @@ impl TombstoneWatch {
     /// `changed` topics, and of those whose recorded state is outdated. Adds the latter to
     /// `changed`.
     pub fn record(&mut self, position: &mut KafkaPosition, changed: &mut BTreeSet<String>) {
-        for topic in &mut self.topics {
+        for (name, topic) in &mut self.topics {
             if topic.is_missed != topic.is_miss_recorded || topic.needs_renewal(&self.partitions) {
-                changed.insert(topic.name.clone());
-            } else if !changed.contains(&topic.name) {
+                changed.insert(name.clone());
+            } else if !changed.contains(name) {
                 continue;
             }
             topic.recorded_at = topic.complete_at(&self.partitions);
             topic.is_miss_recorded = topic.is_missed;
-            if let Some(recorded) = position.topics.get_mut(&topic.name) {
+            if let Some(recorded) = position.topics.get_mut(name) {
                 recorded.complete_at_ms = topic.recorded_at.as_millis();
                 recorded.missed_tombstones = topic.is_missed;
             }
@@ -152,7 +149,7 @@ impl TombstoneWatch {
 
     /// Returns a warning for each topic that may have lost tombstones.
     pub fn warnings(&self) -> impl Iterator<Item = TopicProblem> {
-        self.topics.iter().filter(|topic| topic.is_missed).map(|WatchedTopic { name, .. }| {
+        self.topics.iter().filter(|(_, topic)| topic.is_missed).map(|(name, _)| {
             let message = "was behind for longer than its delete.retention.ms, so keys that were \
                            deleted in that time may remain in the target topic";
             let fault =
@@ -188,8 +185,7 @@ impl WatchedTopic {
         if self.has_blocked_partition && self.recorded_at != WallTime::default() {
             return self.recorded_at;
         }
-        let own = partitions.get(self.slots.clone());
-        own.into_iter().flatten().map(|sample| sample.at).min().unwrap_or(self.recorded_at)
+        self.slots.iter().map(|&slot| partitions[slot].at).min().unwrap_or(self.recorded_at)
     }
 }
 
@@ -230,7 +226,9 @@ mod tests {
             ("delete.retention.ms".into(), retention_ms.to_string()),
         ];
         let configs = [("t".into(), config.into())].into();
-        TombstoneWatch::new(position, &CopyLayout::default(), &[start], &configs, now)
+        let mut watch = TombstoneWatch::default();
+        watch.add_slots(position, &CopyLayout::default(), &[start], &configs, now);
+        watch
     }
 
     fn complete_at(complete_at_ms: i64) -> KafkaPosition {

@@ -56,6 +56,11 @@ impl ShardThrottle {
         }
     }
 
+    /// Changes the number of active shards.
+    pub fn set_shards(&mut self, shards: u32) {
+        self.shards = u64::from(shards.max(1));
+    }
+
     /// Returns the delay before the next batch may be sent. `now` must be monotonic.
     #[must_use]
     pub fn wait(&self, now: Duration) -> Duration {

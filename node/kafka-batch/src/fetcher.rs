@@ -8,8 +8,8 @@
 //! decides where the partition ends and whether records are lost
 //! (docs/adr/0038-write-whole-batches.md).
 //!
-//! A slot is the index of a partition in the list that the fetcher was opened with. A step is an
-//! item of the fetcher's output, such as a record batch or the end of a partition.
+//! A slot is the index of a partition among all that the fetcher was given. A step is an item of
+//! the fetcher's output, such as a record batch or the end of a partition.
 
 mod activity;
 mod exchange;
@@ -130,7 +130,7 @@ impl BatchFetcher {
         fallback: &LibrdkafkaFallback,
     ) -> Result<Self, Fault> {
         let connector = BrokerConnector::new(settings, fallback)?;
-        Ok(Self {
+        let mut fetcher = Self {
             requests: JoinSet::new(),
             io: IoThread::start("kafka-fetch")?,
             limits: FetchLimits::new(settings, limits),
@@ -142,10 +142,19 @@ impl BatchFetcher {
                 .duration("topic.metadata.refresh.interval.ms")
                 .unwrap_or(REFRESH_INTERVAL),
             metadata_requests: 0,
-            partitions: FetchedPartitions::new(partitions, topics, fallback.clone()),
+            partitions: FetchedPartitions::new(topics, fallback.clone()),
             links: BTreeMap::new(),
             error: None,
-        })
+        };
+        fetcher.add(partitions, limits);
+        Ok(fetcher)
+    }
+
+    /// Gives the next slots to partitions that the fetcher does not read yet. `limits` replace the
+    /// earlier ones.
+    pub fn add(&mut self, partitions: &[SourcePartition], limits: &SourceLimits) {
+        self.limits = FetchLimits::new(&self.connector.settings, limits);
+        self.partitions.add(partitions);
     }
 
     /// Waits for the next response that yields steps, such as record batches or the end of a

@@ -249,6 +249,11 @@ impl TransactionalClient for BatchProducer {
         self.lifecycle.handle(index)
     }
 
+    /// Does nothing, because the router asks for new metadata when it meets an unknown partition.
+    fn expect_partitions(&mut self, _: &[(&str, u32)], _: Duration) -> Result<(), Fault> {
+        Ok(())
+    }
+
     fn begin(&mut self) -> Result<(), Fault> {
         self.lifecycle.expect(ProducerPhase::Ready)?;
         self.lifecycle.phase = ProducerPhase::InTransaction;

@@ -72,7 +72,7 @@ impl TargetTopic {
 
 /// Checks the records of one pipeline.
 pub(super) struct RecordAdmission {
-    /// The target topics, in the order of the sink's topics.
+    /// The target topics, in the order in which they have joined.
     pub(super) topics: Vec<TargetTopic>,
     pub(super) source: Arc<KafkaAdmin>,
     pub(super) target: Arc<KafkaAdmin>,

@@ -14,16 +14,22 @@ use crate::runtime::telemetry::ShardTelemetry;
 /// total reaches a power of two.
 const LOGGED_MAX: u64 = 100;
 
+/// The index of the dead-letter topic in the sink, if there is one.
+const DEAD_LETTER_TOPIC: usize = 0;
+
 /// Skips bad records, or writes their dead letters.
 pub(super) struct BadRecords {
     pub(super) policy: BadCopyRecord,
-    /// Index of the dead-letter topic in the sink, if there is one.
-    pub(super) dead_letter_topic: usize,
     pub(super) count: u64,
     pub(super) telemetry: ShardTelemetry,
 }
 
 impl BadRecords {
+    /// Returns the number of topics that precede the target topics in the sink.
+    pub(super) fn sink_topics(&self) -> usize {
+        usize::from(matches!(self.policy, BadCopyRecord::DeadLetterTopic(_)))
+    }
+
     /// Applies the policy to a bad record. Returns whether its partition may continue after it.
     pub(super) fn handle(
         &mut self,
@@ -57,7 +63,7 @@ impl BadRecords {
                         value: Some(value.as_bytes()),
                         ..ProducerRecord::default()
                     };
-                    writer.send(&OutgoingRecord { topic: self.dead_letter_topic, record })?;
+                    writer.send(&OutgoingRecord { topic: DEAD_LETTER_TOPIC, record })?;
                 }
                 counters.dead_letters += 1;
                 "wrote a dead letter"

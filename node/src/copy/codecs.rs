@@ -16,9 +16,10 @@ use crate::runtime::telemetry::ShardTelemetry;
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The codecs of a shard's topics, in the order of the sink's topics.
+/// The codecs of a shard's topics, in the order in which they have joined.
 pub(super) struct TopicCodecs {
     source: KafkaSettings,
+    setting: Compression,
     codecs: Vec<Option<Compression>>,
     /// The names of the topics that are sampled when their first records arrive.
     pending: BTreeMap<usize, String>,
@@ -34,24 +35,21 @@ struct FailedCodecSample {
 }
 
 impl TopicCodecs {
-    /// Chooses the codec of each topic in `names`. `sampled` lacks the topics that were empty at
-    /// the start.
-    pub(super) fn new(
-        source: KafkaSettings,
-        setting: Compression,
-        names: Vec<String>,
-        sampled: &SampledCodecs,
-    ) -> Self {
-        let codecs: Vec<_> = names
-            .iter()
-            .map(|name| match (setting, sampled.get(name)) {
-                (Compression::Keep, Some(Ok(codec))) => Some(*codec),
-                (Compression::Keep, _) => None,
-                (named, _) => Some(named),
-            })
-            .collect();
-        let pending = names.into_iter().enumerate().filter(|(index, _)| codecs[*index].is_none());
-        Self { source, pending: pending.collect(), codecs, failed: Vec::new() }
+    pub(super) fn new(source: KafkaSettings, setting: Compression) -> Self {
+        Self { source, setting, codecs: Vec::new(), pending: BTreeMap::new(), failed: Vec::new() }
+    }
+
+    /// Chooses the codec of the next topic. `sampled` lacks the topics that were empty.
+    pub(super) fn push(&mut self, name: &str, sampled: &SampledCodecs) {
+        let codec = match (self.setting, sampled.get(name)) {
+            (Compression::Keep, Some(Ok(codec))) => Some(*codec),
+            (Compression::Keep, _) => None,
+            (named, _) => Some(named),
+        };
+        if codec.is_none() {
+            self.pending.insert(self.codecs.len(), name.to_owned());
+        }
+        self.codecs.push(codec);
     }
 
     /// Returns the codec of a topic, unless it is unknown.

@@ -1,13 +1,16 @@
 //! Delivery for copy tasks. Writes each record unchanged to the target partition with the same
 //! number.
 
+mod partitions;
 mod send;
 
 use std::collections::BTreeSet;
+use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use tidewire_copy::{CopyProgress, TombstoneWatch};
 use tidewire_delivery::pacing::SourceLag;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::report::{Counters, PartitionProgress, PositionHint};
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint, WallTime};
 
@@ -15,6 +18,7 @@ use super::admission::RecordAdmission;
 use super::bad_records::BadRecords;
 use super::codecs::TopicCodecs;
 use super::end_offsets::merge_end_offsets;
+use super::join::{JoinFlag, PartitionChange};
 use super::map_keeper::RecentMaps;
 use super::monitor::SourceIdentityChecker;
 use super::read::PolledRecords;
@@ -22,6 +26,7 @@ use super::slot::PartitionSlot;
 use crate::clock::wall_now;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, TransactionWriter};
 use crate::runtime::exit::RestartReason;
+use crate::runtime::monitor::WatchedPins;
 use crate::runtime::positions::SealedPosition;
 use crate::runtime::sink::Sink;
 use crate::runtime::status::CommitStats;
@@ -41,6 +46,9 @@ pub(super) struct CopyChecks {
     pub(super) codecs: TopicCodecs,
     pub(super) tombstones: TombstoneWatch,
     pub(super) maps: RecentMaps,
+    /// The pins that the target's monitor checks.
+    pub(super) pins: WatchedPins,
+    pub(super) delivery: Delivery,
 }
 
 /// A batch from the read actor.
@@ -55,6 +63,8 @@ pub(crate) struct CopyBatch {
     pub(crate) end_offsets: Vec<(usize, i64)>,
     /// The error of a source batch at which the reader has stopped.
     pub(crate) unreadable: Option<Fault>,
+    /// A change of the partitions. Such a batch has nothing else.
+    pub(super) change: Option<PartitionChange>,
 }
 
 /// Writes Kafka source records to their target topics.
@@ -67,6 +77,11 @@ pub(crate) struct CopyWriter {
     /// The shard's blocked and held partitions, which are reported but not read.
     unread: Vec<PartitionProgress>,
     checks: CopyChecks,
+    active_shards: u32,
+    is_joining: JoinFlag,
+    /// The lowest serial of a position that has the start offsets of the joining partitions, and
+    /// who waits until that is persisted.
+    awaited: Option<(u64, SyncSender<()>)>,
     /// When the tombstone watch was last updated.
     watched_at: WallTime,
     /// The error of a bad record or batch. It ends the pipeline once the earlier records are
@@ -100,41 +115,36 @@ struct Pending {
 }
 
 impl CopyWriter {
+    /// Creates a writer without partitions.
     pub(super) fn new(
         progress: CopyProgress,
-        slots: Vec<PartitionSlot>,
-        unread: Vec<PartitionProgress>,
         checks: CopyChecks,
+        is_joining: JoinFlag,
         telemetry: ShardTelemetry,
     ) -> Self {
-        let behind = slots.len();
-        let behind_since = (behind > 0).then(Instant::now);
-        let pending = Pending::default();
-        let mut route_writer = Self {
+        // Startup has just read the end offsets, so discard those reported earlier.
+        telemetry.status.update(|report| report.partitions.clear());
+        Self {
             progress,
-            slots,
-            behind,
-            behind_since,
-            unread,
+            slots: Vec::new(),
+            behind: 0,
+            behind_since: None,
+            unread: Vec::new(),
             checks,
+            active_shards: 1,
+            is_joining,
+            awaited: None,
             watched_at: WallTime::default(),
             stopped_by: None,
             verified_metadata_requests: 0,
             metadata_requests: 0,
             telemetry,
-            pending,
+            pending: Pending::default(),
             batch_at: WallTime::default(),
             progress_changed: false,
             logged_restamped: false,
             last_report: Instant::now(),
-        };
-
-        // Startup has just read the end offsets, so discard those reported earlier.
-        route_writer.telemetry.status.update(|report| report.partitions.clear());
-        route_writer.report_partitions();
-        route_writer.watch_tombstones();
-        route_writer.report_tombstones();
-        route_writer
+        }
     }
 
     /// Updates the tombstone watch at a limited rate, because it visits every partition.
@@ -194,7 +204,7 @@ impl CopyWriter {
     }
 
     fn report_caught_up(&self, writer: &TransactionWriter) {
-        let caught_up = self.behind == 0 && writer.is_committed();
+        let caught_up = self.behind == 0 && writer.is_committed() && !self.is_joining.is_set();
         if caught_up {
             let now = wall_now();
             self.telemetry.status.complete_until(now);
@@ -239,6 +249,9 @@ impl RouteWriter for CopyWriter {
         writer: &mut TransactionWriter,
     ) -> Result<BatchOutcome, Fault> {
         let mut outcome = BatchOutcome::default();
+        if let Some(change) = batch.change {
+            outcome.commit_now = self.apply(change, &mut writer.sink)?;
+        }
         self.metadata_requests = self.metadata_requests.max(batch.metadata_requests);
         self.batch_at = wall_now();
         for (slot, end) in batch.end_offsets {
@@ -262,6 +275,7 @@ impl RouteWriter for CopyWriter {
             return if outcome.commit_now { Ok(outcome) } else { Err(fault.clone()) };
         }
         self.watch_tombstones();
+        self.answer_if_persisted(&writer.sink);
         self.report_caught_up(writer);
         Ok(outcome)
     }
@@ -275,6 +289,10 @@ impl RouteWriter for CopyWriter {
             Some(since) if since.elapsed() > CATCH_UP_THRESHOLD => SourceLag::CatchUp,
             _ => SourceLag::Near,
         }
+    }
+
+    fn active_shards(&self) -> Option<u32> {
+        Some(self.active_shards)
     }
 
     fn seal(&mut self) -> Result<(), Fault> {
@@ -359,6 +377,7 @@ impl RouteWriter for CopyWriter {
         };
         self.telemetry.status.record_commit(&durable, |_| ());
         self.progress_changed = true;
+        self.answer_if_persisted(&writer.sink);
         self.report_partitions_if_due();
         self.report_caught_up(writer);
         self.restart_if_in_doubt(writer);
@@ -375,6 +394,7 @@ impl RouteWriter for CopyWriter {
     /// Otherwise aborted or compacted ranges would be read again after every restart.
     fn idle(&mut self, writer: &TransactionWriter) -> Result<bool, Fault> {
         self.watch_tombstones();
+        self.answer_if_persisted(&writer.sink);
         self.report_partitions_if_due();
         self.report_caught_up(writer);
         self.restart_if_in_doubt(writer);

@@ -31,7 +31,7 @@ pub(crate) struct EmptyShard {
 impl RepeatingPart for EmptyShard {
     async fn step(&mut self) -> PartResult {
         self.wait_for_partitions().await?;
-        Ok(Some(PipelineExit::Restart(RestartReason::SourceTopics)))
+        Ok(Some(PipelineExit::Restart(RestartReason::FirstPartition)))
     }
 
     async fn close(self) {

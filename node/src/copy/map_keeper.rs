@@ -15,7 +15,7 @@ use tidewire_shared::{ClusterId, Fault, MapPoint, OffsetMap, TaskId};
 use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
 use super::groups::sync::GroupSync;
-use super::maps::{MapStore, PartitionMaps};
+use super::maps::{MapStore, MappedPartition, PartitionMaps};
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::runtime::kill::KillSwitch;
@@ -29,20 +29,16 @@ static GROUP_SYNC: PeriodicJob =
 /// The newest points of each partition's offset map, indexed by slot (the partition's index in the
 /// shard). A point pairs a source offset with a target offset. The produce actor adds the points
 /// of each commit.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct RecentMaps {
-    maps: Arc<Mutex<Vec<OffsetMap>>>,
-    detail: MapDetail,
+    maps: Arc<Mutex<Vec<(PartitionKey, MappedPartition)>>>,
     is_in_doubt: Arc<AtomicBool>,
 }
 
 impl RecentMaps {
-    pub(super) fn new(maps: Vec<OffsetMap>) -> Self {
-        Self {
-            detail: MapDetail::for_partitions(maps.len()),
-            maps: Arc::new(Mutex::new(maps)),
-            is_in_doubt: Arc::default(),
-        }
+    /// Adds the map of the next slot.
+    pub(super) fn push(&self, at: PartitionKey, mapped: MappedPartition) {
+        self.lock().push((at, mapped));
     }
 
     /// Whether a target partition was seen to end before its last copy.
@@ -54,40 +50,42 @@ impl RecentMaps {
         self.is_in_doubt.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the current maps, by slot.
-    pub(super) fn current(&self) -> Vec<OffsetMap> {
-        self.lock().clone()
+    /// Returns the current maps.
+    pub(super) fn current(&self) -> PartitionMaps {
+        self.lock().iter().cloned().collect()
     }
 
     /// Adds the points of a commit. `committed` is the map in its position record.
     pub(super) fn add(&self, slot: usize, points: &[MapPoint], committed: &OffsetMap) {
-        let recent = &mut self.lock()[slot];
+        let maps = &mut *self.lock();
+        let detail = MapDetail::for_partitions(maps.len());
+        let (_, MappedPartition { map: recent, .. }) = &mut maps[slot];
         // The first point identifies a map. If it differs, the recorder has begun a new map.
         if recent.points.first() == committed.points.first() {
-            append(recent, points, self.detail.for_recent());
+            append(recent, points, detail.for_recent());
             recent.has_pending_marker = committed.has_pending_marker;
         } else {
             recent.clone_from(committed);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<OffsetMap>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<(PartitionKey, MappedPartition)>> {
         self.maps.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The offset maps of a shard, and where they are saved.
 pub(super) struct DetailedMaps {
-    spec: KafkaTask,
+    spec: Arc<KafkaTask>,
     ids: (ClusterId, TaskId),
     target: ClusterClient,
-    /// The offset map of each partition, initially as of the start of the pipeline. The partitions
-    /// have the same order as in `recent`.
+    /// The offset map of each partition, initially as of when it was first seen in `recent`.
     maps: PartitionMaps,
     recent: RecentMaps,
     /// `None` until the saved points of the offset maps have been loaded from the store.
     store: Option<MapStore>,
-    /// The last point of each map when it was last saved, or else when the pipeline started.
+    /// The last point of each map when it was last saved, or else a point from before the
+    /// pipeline copied its partition.
     saved: BTreeMap<PartitionKey, MapPoint>,
 }
 
@@ -141,17 +139,35 @@ impl BlockingPart for MapKeeper {
 
 impl DetailedMaps {
     pub(super) fn new(
-        spec: KafkaTask,
+        spec: Arc<KafkaTask>,
         ids: (ClusterId, TaskId),
         target: ClusterClient,
-        maps: PartitionMaps,
         recent: RecentMaps,
     ) -> Self {
+        let maps = recent.current();
         let saved = maps
             .iter()
             .filter_map(|(key, partition)| Some((key.clone(), *partition.map.points.last()?)))
             .collect();
         Self { spec, ids, target, maps, recent, store: None, saved }
+    }
+
+    /// Adopts the maps of the partitions that have joined, with their saved points.
+    fn adopt_joined(&mut self) -> Result<(), Fault> {
+        let mut joined = self.recent.current();
+        joined.retain(|at, _| !self.maps.contains_key(at));
+        if joined.is_empty() {
+            return Ok(());
+        }
+        if let Some(store) = &self.store {
+            store.load(&mut joined)?;
+        }
+        // The points since the join are not saved yet, so count from the start of each map.
+        for (at, partition) in &joined {
+            self.saved.extend(partition.map.points.first().map(|first| (at.clone(), *first)));
+        }
+        self.maps.append(&mut joined);
+        Ok(())
     }
 
     fn synchronize(&mut self, sync: &mut GroupSync, kill: &KillSwitch) -> Result<(), Fault> {
@@ -175,12 +191,13 @@ impl DetailedMaps {
 
     /// Adds the recent points to the detailed maps.
     fn catch_up(&mut self) {
-        let recent = self.recent.current();
-        for (partition, mut map) in self.maps.values_mut().zip(recent) {
+        let detail = MapDetail::for_partitions(self.maps.len());
+        for (at, MappedPartition { mut map, .. }) in self.recent.current() {
+            let Some(partition) = self.maps.get_mut(&at) else { continue };
             if map.points.last() != partition.map.points.last() {
                 add_details(&mut map, &partition.map);
                 // Appending no points only thins the map.
-                append(&mut map, &[], self.recent.detail);
+                append(&mut map, &[], detail);
                 partition.map = map;
             }
         }
@@ -189,6 +206,7 @@ impl DetailedMaps {
     /// Saves the maps that have changed enough to be worth saving. If `is_last` is set, saves every
     /// map that has changed.
     fn save(&mut self, is_last: bool) -> Result<(), Fault> {
+        self.adopt_joined()?;
         self.catch_up();
         let changed = self.maps.iter().filter_map(|(at, partition)| {
             let saved = *self.saved.get(at)?;

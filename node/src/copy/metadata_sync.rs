@@ -7,8 +7,8 @@ use std::time::Duration;
 use tidewire_copy::facts::TopicSettings;
 use tidewire_copy::precheck::setting_warnings;
 use tidewire_copy::{
-    CopiedTopic, MissingAcls, config_changes, defer_compaction, inherited_configs, missing_acls,
-    synced_configs,
+    CopiedTopic, CopyLayout, MissingAcls, config_changes, defer_compaction, inherited_configs,
+    missing_acls, synced_configs,
 };
 use tidewire_delivery::precheck::listed;
 use tidewire_kafka::topics::{ConfigChanges, KafkaAdmin, TopicConfig};
@@ -16,6 +16,7 @@ use tidewire_shared::documents::spec::{KafkaTask, SyncConfigs};
 use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::clients::unless_refused;
+use super::prepare::ShardContext;
 use super::state::CopyState;
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::runtime::telemetry::ShardTelemetry;
@@ -38,7 +39,6 @@ static ACL_SYNC: PeriodicJob = PeriodicJob::new(
 );
 
 /// The topics of a copy task, with admin clients for both clusters.
-#[derive(Clone)]
 pub(crate) struct CopiedTopics {
     pub(crate) source: Arc<KafkaAdmin>,
     pub(crate) target: Arc<KafkaAdmin>,
@@ -78,42 +78,85 @@ impl CopiedTopics {
     }
 }
 
-/// Periodically synchronizes one kind of metadata for a whole task.
-pub(crate) trait MetadataSync: Send {
-    /// Returns the job under which the rounds are reported.
-    fn job(&self) -> &'static PeriodicJob;
-
-    /// Compares the source with the target and updates the target.
-    ///
-    /// # Errors
-    /// If either cluster cannot be queried, or the target rejects the update.
-    fn synchronize(&mut self) -> Result<(), Fault>;
+/// The check of topic settings, and on the first shard, configuration and ACL synchronization.
+/// Their errors do not stop replication.
+pub(super) struct MetadataSyncs {
+    shard: ShardContext,
+    telemetry: ShardTelemetry,
+    check: (SettingsCheck, JobReporter),
+    configs: Option<(ConfigSync, JobReporter)>,
+    acls: Option<(AclSync, JobReporter)>,
 }
 
-/// A [`MetadataSync`] whose rounds are reported to the shard.
-pub(crate) struct SyncRunner {
-    inner: Box<dyn MetadataSync>,
-    reporter: JobReporter,
-}
-
-impl SyncRunner {
-    pub(crate) fn new(inner: impl MetadataSync + 'static, telemetry: &ShardTelemetry) -> Self {
-        Self { reporter: telemetry.jobs.register(inner.job()), inner: Box::new(inner) }
+impl MetadataSyncs {
+    pub(super) fn new(shard: &ShardContext, telemetry: &ShardTelemetry) -> Self {
+        let check = SettingsCheck {
+            task: Arc::clone(&shard.task),
+            state: shard.state.clone(),
+            telemetry: telemetry.clone(),
+        };
+        Self {
+            shard: shard.clone(),
+            telemetry: telemetry.clone(),
+            check: (check, telemetry.jobs.register(&SETTINGS_CHECK)),
+            configs: None,
+            acls: None,
+        }
     }
 
-    /// Synchronizes once. Errors do not stop replication.
-    pub(crate) fn synchronize(&mut self) {
-        self.reporter.run_blocking(|| self.inner.synchronize().err());
+    /// Synchronizes once. Each shard checks the settings of the topics whose first partition it
+    /// copies.
+    pub(super) fn synchronize(&mut self, layout: &CopyLayout) {
+        if layout.is_first() {
+            self.synchronize_task(&self.topics(layout, |name| !layout.is_blocked(name, None)));
+        } else {
+            self.configs = None;
+            self.acls = None;
+        }
+        let own = self.topics(layout, |name| layout.copies(name, 0));
+        let (check, reporter) = &self.check;
+        reporter.run_blocking(|| check.run(&own).err());
+    }
+
+    fn synchronize_task(&mut self, copied: &CopiedTopics) {
+        let task = &self.shard.task;
+        let telemetry = &self.telemetry;
+        if task.sync_configs.enabled {
+            let (configs, reporter) = self.configs.get_or_insert_with(|| {
+                let configs = ConfigSync {
+                    sync: task.effective_sync(),
+                    telemetry: telemetry.clone(),
+                    previous: BTreeMap::new(),
+                };
+                (configs, telemetry.jobs.register(&CONFIG_SYNC))
+            });
+            reporter.run_blocking(|| configs.synchronize(copied).err());
+        }
+        if task.sync_acls {
+            let (acls, reporter) = self.acls.get_or_insert_with(|| {
+                let principal = task.target.security.principal();
+                (AclSync { principal }, telemetry.jobs.register(&ACL_SYNC))
+            });
+            reporter.run_blocking(|| acls.synchronize(copied).err());
+        }
+    }
+
+    fn topics(&self, layout: &CopyLayout, is_wanted: impl Fn(&str) -> bool) -> CopiedTopics {
+        let topics = layout.topics().iter().filter(|topic| is_wanted(&topic.source.name));
+        CopiedTopics {
+            source: Arc::clone(&self.shard.clients.source),
+            target: Arc::clone(&self.shard.clients.target),
+            topics: topics.cloned().collect(),
+        }
     }
 }
 
 /// Synchronizes topic configurations.
-pub(crate) struct ConfigSync {
-    pub(crate) copied: CopiedTopics,
-    pub(crate) sync: SyncConfigs,
-    pub(crate) telemetry: ShardTelemetry,
+struct ConfigSync {
+    sync: SyncConfigs,
+    telemetry: ShardTelemetry,
     /// Each source topic's configuration at the previous poll.
-    pub(crate) previous: BTreeMap<String, TopicConfig>,
+    previous: BTreeMap<String, TopicConfig>,
 }
 
 impl ConfigSync {
@@ -121,6 +164,7 @@ impl ConfigSync {
     /// target brokers' default would retain or accept less. The cleanup policy is never removed.
     fn keep_inherited(
         &self,
+        copied: &CopiedTopics,
         topic: &CopiedTopic,
         changes: &mut ConfigChanges,
     ) -> Result<(), Fault> {
@@ -128,7 +172,7 @@ impl ConfigSync {
             return Ok(());
         }
 
-        let CopiedTopics { source, target, .. } = &self.copied;
+        let CopiedTopics { source, target, .. } = copied;
         let reported = source.settings_of(&[&topic.source.name], REQUEST_TIMEOUT)?.pop();
         let Some(settings) = reported.map(|(_, response)| response).transpose()?.flatten() else {
             let object = format!("source topic {}", topic.source.name);
@@ -146,18 +190,12 @@ impl ConfigSync {
         }
         Ok(())
     }
-}
-
-impl MetadataSync for ConfigSync {
-    fn job(&self) -> &'static PeriodicJob {
-        &CONFIG_SYNC
-    }
 
     /// Copies the source topics' configuration overrides to their target topics. Leaves a target
     /// setting that the source topic does not override unchanged, unless the source had the same
     /// value at the previous poll.
-    fn synchronize(&mut self) -> Result<(), Fault> {
-        let CopiedTopics { source, target, topics } = &self.copied;
+    fn synchronize(&mut self, copied: &CopiedTopics) -> Result<(), Fault> {
+        let CopiedTopics { source, target, topics } = copied;
         let source_names: Vec<&str> =
             topics.iter().map(|topic| topic.source.name.as_str()).collect();
         let target_names: Vec<&str> = topics.iter().map(|topic| topic.target.as_str()).collect();
@@ -191,7 +229,7 @@ impl MetadataSync for ConfigSync {
                 present.into_iter().filter(|(key, value)| desired.get(key) == Some(value));
             previous.extend(applied);
 
-            if let Err(fault) = self.keep_inherited(topic, &mut differing) {
+            if let Err(fault) = self.keep_inherited(copied, topic, &mut differing) {
                 outcome = outcome.and(Err(fault));
                 continue;
             }
@@ -225,21 +263,16 @@ impl MetadataSync for ConfigSync {
 }
 
 /// Warns about target topics whose settings would reject, alter or remove records.
-pub(crate) struct SettingsCheck {
-    pub(crate) copied: CopiedTopics,
-    pub(crate) task: KafkaTask,
-    pub(crate) state: CopyState,
-    pub(crate) telemetry: ShardTelemetry,
+struct SettingsCheck {
+    task: Arc<KafkaTask>,
+    state: CopyState,
+    telemetry: ShardTelemetry,
 }
 
-impl MetadataSync for SettingsCheck {
-    fn job(&self) -> &'static PeriodicJob {
-        &SETTINGS_CHECK
-    }
-
-    fn synchronize(&mut self) -> Result<(), Fault> {
+impl SettingsCheck {
+    fn run(&self, topics: &CopiedTopics) -> Result<(), Fault> {
         let mut warnings = Vec::new();
-        for TopicPair { copied, target_partitions, source, target } in self.copied.settings()? {
+        for TopicPair { copied, target_partitions, source, target } in topics.settings()? {
             warnings.extend(setting_warnings(
                 &self.task,
                 copied,
@@ -254,23 +287,18 @@ impl MetadataSync for SettingsCheck {
 }
 
 /// Copies the ACLs of source topics to their target topics.
-pub(crate) struct AclSync {
-    pub(crate) copied: CopiedTopics,
+struct AclSync {
     /// The task's principal on the target cluster.
-    pub(crate) principal: Option<String>,
+    principal: Option<String>,
 }
 
 /// The maximum number of ACLs added at once. A prefixed or wildcard ACL expands to one per target
 /// topic.
 const MAX_NEW_ACLS: usize = 10_000;
 
-impl MetadataSync for AclSync {
-    fn job(&self) -> &'static PeriodicJob {
-        &ACL_SYNC
-    }
-
-    fn synchronize(&mut self) -> Result<(), Fault> {
-        let CopiedTopics { source, target, topics } = &self.copied;
+impl AclSync {
+    fn synchronize(&self, copied: &CopiedTopics) -> Result<(), Fault> {
+        let CopiedTopics { source, target, topics } = copied;
         let rules = source.acls(REQUEST_TIMEOUT)?;
         if rules.is_empty() {
             let message = "returned no ACLs: either none exist or the task is not authorized to describe \

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The read actor feeds the produce actor directly, without decoding or encoding. Two monitors
-//! watch the topics of both clusters. Kafka calls block, so the actors make them on the blocking
-//! pool.
+//! watch the topics of both clusters, and that of the source lets new partitions
+//! [join](super::join). Kafka calls block, so the actors make them on the blocking pool.
 
 use actix::prelude::ArbiterHandle;
 
@@ -49,7 +49,7 @@ pub(crate) struct CopyParts {
     pub(crate) target_monitor: TargetMonitor,
     pub(crate) target_ends: TargetEndCheck,
     pub(crate) map_keeper: MapKeeper,
-    /// Set in the first shard of a task that copies schemas.
+    /// Set if the task copies schemas.
     pub(crate) schema_sync: Option<SchemaSync>,
 }
 

@@ -6,6 +6,7 @@
 mod ahead;
 mod source;
 
+use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 pub(crate) use ahead::ReadAhead;
@@ -15,7 +16,9 @@ use tidewire_kafka::SourceOutage;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::delivery::CopyBatch;
+use super::join::{JoinStep, PartitionChange};
 use super::monitor::SourceIdentityChecker;
+use super::prepare::{OpenedPartitions, ShardContext};
 use crate::runtime::blocking::BlockingValue;
 use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::exit::PartResult;
@@ -76,6 +79,8 @@ pub(crate) struct ShardReader {
     /// The number of assigned partitions. Their slots are numbered from 0.
     pub(crate) slots: usize,
     pub(crate) identity: SourceIdentityChecker,
+    pub(super) changes: Receiver<PartitionChange>,
+    pub(super) shard: ShardContext,
     pub(crate) telemetry: ShardTelemetry,
     pub(crate) size_limit: SharedSizeLimit,
     /// When the end offsets were last reported.
@@ -84,6 +89,22 @@ pub(crate) struct ShardReader {
 }
 
 impl ShardReader {
+    /// Notes partitions that the source has been given.
+    pub(super) fn note_partitions(&mut self, opened: &OpenedPartitions) {
+        self.slots += opened.starts.len();
+        self.identity.expect_topics_of(&opened.layout);
+    }
+
+    /// Applies a change, and returns the batch that takes it to the produce actor ahead of the new
+    /// partitions' records.
+    fn apply(&mut self, change: PartitionChange) -> Result<CopyBatch, Fault> {
+        if let JoinStep::Open(opened) = &change.step {
+            self.note_partitions(opened);
+            self.source.add(&self.shard, &opened.starts, self.slots)?;
+        }
+        Ok(CopyBatch { change: Some(change), ..CopyBatch::default() })
+    }
+
     /// Replaces a missing-offset error by its cause if the topic was recreated.
     fn root_cause(&self, fault: Fault) -> Fault {
         if fault.kind != FaultKind::SourceHistory {
@@ -99,7 +120,9 @@ impl ShardReader {
     fn read_into(&mut self, next: &mut ReadAhead) -> Result<(), Fault> {
         let started = Instant::now();
         while started.elapsed() < STEP_DURATION && next.wait_for_capacity() {
-            if let Some(batch) = self.next_batch()? {
+            if let Ok(change) = self.changes.try_recv() {
+                next.send(self.apply(change)?);
+            } else if let Some(batch) = self.next_batch()? {
                 next.send(batch);
             }
         }
@@ -131,7 +154,7 @@ impl ShardReader {
             Vec::new()
         };
         let metadata_requests = self.source.metadata_requests();
-        Ok(Some(CopyBatch { fetched, metadata_requests, end_offsets, unreadable: None }))
+        Ok(Some(CopyBatch { fetched, metadata_requests, end_offsets, ..CopyBatch::default() }))
     }
 
     fn end_offsets(&self) -> Vec<(usize, i64)> {

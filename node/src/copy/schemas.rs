@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidewire_copy::CopiedTopic;
 use tidewire_copy::schemas::{SchemaReport, framing_warning};
@@ -16,6 +16,8 @@ use tidewire_registry::{MissingSchemaAction, Registries, SampledTopic, TransferP
 use tidewire_shared::documents::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
 
+use super::prepare::ShardContext;
+use super::state::CopyState;
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::kill::KillSwitch;
@@ -127,24 +129,38 @@ fn empty_sample(topic: &CopiedTopic) -> SampledTopic {
     }
 }
 
-/// Copies new schemas while a task runs.
+/// Copies new schemas while a task runs. Only the first shard that has partitions does so.
 pub(crate) struct SchemaSync {
     settings: Schemas,
     registries: Option<Registries>,
     source: Arc<KafkaAdmin>,
+    state: CopyState,
+    /// The topics of the last synchronization.
     topics: Vec<CopiedTopic>,
+    /// When that ended, and its outcome.
+    last: Option<(Instant, Result<(), Fault>)>,
     kill: KillSwitch,
-    has_run: bool,
 }
 
 impl SchemaSync {
-    pub(super) fn new(
-        settings: Schemas,
-        source: Arc<KafkaAdmin>,
-        topics: Vec<CopiedTopic>,
-        kill: KillSwitch,
-    ) -> Self {
-        Self { settings, registries: None, source, topics, kill, has_run: false }
+    pub(super) fn new(settings: Schemas, shard: &ShardContext, kill: KillSwitch) -> Self {
+        Self {
+            settings,
+            registries: None,
+            source: Arc::clone(&shard.clients.source),
+            state: shard.state.clone(),
+            topics: Vec::new(),
+            last: None,
+            kill,
+        }
+    }
+
+    /// Returns the task's topics that are not blocked, if this shard is the first.
+    fn current_topics(&self) -> Option<Vec<CopiedTopic>> {
+        let state = self.state.lock();
+        let layout = state.layout.as_ref().filter(|layout| layout.is_first())?;
+        let topics = layout.topics().iter();
+        Some(topics.filter(|topic| !layout.is_blocked(&topic.source.name, None)).cloned().collect())
     }
 
     fn synchronize(&mut self) -> Result<(), Fault> {
@@ -182,11 +198,23 @@ impl BlockingPart for SchemaSync {
     };
 
     fn pause(&self) -> Duration {
-        if self.has_run { TIMING.metadata_sync } else { topic_check_interval(0) }
+        topic_check_interval(0)
     }
 
+    /// Synchronizes if that is due or the topics have changed, and otherwise repeats the last
+    /// outcome.
     fn round(&mut self) -> PartResult {
-        self.has_run = true;
-        self.synchronize().map(|()| None)
+        let Some(topics) = self.current_topics() else { return Ok(None) };
+        if let Some((ended, outcome)) = &self.last
+            && ended.elapsed() < TIMING.metadata_sync
+            && topics == self.topics
+        {
+            return outcome.clone().map(|()| None);
+        }
+
+        self.topics = topics;
+        let outcome = self.synchronize();
+        self.last = Some((Instant::now(), outcome.clone()));
+        outcome.map(|()| None)
     }
 }

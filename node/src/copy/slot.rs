@@ -8,7 +8,7 @@ use tidewire_shared::{KafkaPosition, OffsetMap};
 pub(super) struct PartitionSlot {
     pub(super) topic: String,
     pub(super) partition: u32,
-    /// Index of the target topic in the sink.
+    /// Index of the target topic among those that have joined.
     pub(super) target: usize,
     /// Whether the partition has been read to its end.
     pub(super) at_end: bool,

@@ -57,9 +57,9 @@ pub(crate) struct CopyStateInner {
 }
 
 impl CopyStateInner {
-    /// Notes up to when the previous pipeline has copied its topics, and that the next one reads
-    /// `topics` whole.
-    pub(super) fn begin_pipeline(&mut self, topics: Vec<String>) {
+    /// Notes up to when the topics that were read so far have been copied, and that the pipeline
+    /// now reads `topics` whole.
+    pub(super) fn set_read_topics(&mut self, topics: Vec<String>) {
         let previous = std::mem::replace(&mut self.read_topics, topics);
         if let Some(caught_up_at) = self.caught_up_at.take() {
             self.complete_at.extend(previous.into_iter().map(|topic| (topic, caught_up_at)));
@@ -93,23 +93,17 @@ impl CopyStateInner {
         TopicProblem { fault: fault.remedy(remedy), ..problem.clone() }
     }
 
-    /// Adds the evidence of truncated logs to a position. Returns whether it must be committed.
-    pub(super) fn record_truncations(
-        &mut self,
-        position: &mut KafkaPosition,
-        layout: &CopyLayout,
-    ) -> bool {
+    /// Adds the evidence of truncated logs to a position.
+    pub(super) fn record_truncations(&mut self, position: &mut KafkaPosition, layout: &CopyLayout) {
         for ((topic, partition), map) in &self.truncated_maps {
             if let Some(recorded) = position.topics.get_mut(topic) {
                 recorded.maps.insert(*partition, map.clone());
             }
         }
-        let has_truncations = !self.truncated_maps.is_empty();
         // Forget the truncated maps of the partitions that are copied again, because their maps are
         // about to grow.
         self.truncated_maps.retain(|(topic, number), _| !layout.copies(topic, *number));
-        let has_new_divergence = self.blocks.mark_diverged(position);
-        has_new_divergence || has_truncations
+        self.blocks.mark_diverged(position);
     }
 }
 
@@ -139,6 +133,12 @@ impl CopyState {
             is_confined = layout.as_ref().is_some_and(|layout| blocks.confine(fault, layout));
         });
         is_confined
+    }
+
+    /// Replaces the latest layout, and leaves the blocked topics and partitions out of it.
+    pub(super) fn set_layout(&self, layout: CopyLayout) {
+        let state = &mut *self.lock();
+        state.layout = Some(state.blocks.leave_out(layout));
     }
 
     /// Blocks the topics and partitions that `faults` refer to, so that one restart handles all of

@@ -1,10 +1,11 @@
 //! The part that compares the end of each target partition with its offset map, to find lost
 //! records and those of other producers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_copy::PartitionKey;
 use tidewire_copy::verify::ForeignWatch;
 use tidewire_delivery::signals::{ComparisonSignal, SignalWaits};
 use tidewire_kafka::topics::KafkaAdmin;
@@ -25,10 +26,10 @@ use crate::timing::TIMING;
 pub(crate) struct TargetEndCheck {
     target: Arc<KafkaAdmin>,
     recent: RecentMaps,
-    /// The maps as of the last round, in the order of `recent`.
+    /// The maps as of the last round.
     maps: PartitionMaps,
-    /// The watch of each partition for the records of other producers, in the same order.
-    foreign: Vec<ForeignWatch>,
+    /// The watch of each partition for the records of other producers.
+    foreign: BTreeMap<PartitionKey, ForeignWatch>,
     waits: SignalWaits,
     telemetry: ShardTelemetry,
 }
@@ -37,11 +38,12 @@ impl TargetEndCheck {
     pub(super) fn new(
         task: &KafkaTask,
         target: Arc<KafkaAdmin>,
-        maps: PartitionMaps,
         recent: RecentMaps,
         telemetry: ShardTelemetry,
     ) -> Self {
-        let foreign = maps.values().map(|mapped| ForeignWatch::new(&mapped.map)).collect();
+        let maps = recent.current();
+        let foreign = maps.iter().map(|(at, mapped)| (at.clone(), ForeignWatch::new(&mapped.map)));
+        let foreign = foreign.collect();
         let waits = SignalWaits {
             first: TIMING.automatic_repair,
             longest: task.verify_interval.duration(),
@@ -60,7 +62,9 @@ impl TargetEndCheck {
     /// Raises a signal for each target topic in which other producers have written.
     fn check_for_foreign_records(&mut self, ends: &TargetOffsets) {
         let signals = &mut self.telemetry.target_logs.lock().signals;
-        for ((at, mapped), watch) in self.maps.iter().zip(&mut self.foreign) {
+        for (at, mapped) in &self.maps {
+            let watch =
+                self.foreign.entry(at.clone()).or_insert_with(|| ForeignWatch::new(&mapped.map));
             if ends.get(at).is_some_and(|end| watch.observe(&mapped.map, *end)) {
                 signals.raise(mapped.target_topic.clone(), ComparisonSignal::ForeignRecords);
             }
@@ -90,9 +94,7 @@ impl BlockingPart for TargetEndCheck {
 
     fn round(&mut self) -> PartResult {
         // Read the maps before the ends, so that every copy in a map was written before the poll.
-        for (mapped, map) in self.maps.values_mut().zip(self.recent.current()) {
-            mapped.map = map;
-        }
+        self.maps = self.recent.current();
         let ends = target_ends(&self.target, &self.maps);
         if let Ok(ends) = &ends {
             self.check_for_loss(ends);

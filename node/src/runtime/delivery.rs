@@ -51,6 +51,11 @@ pub(crate) trait RouteWriter: Send + 'static {
     /// Returns how far delivery lags behind the source.
     fn backlog(&self) -> SourceLag;
 
+    /// Returns how many shards share the task's rate limits, if that can change in a pipeline.
+    fn active_shards(&self) -> Option<u32> {
+        None
+    }
+
     /// Returns whether a commit now would expose part of a source transaction that must be
     /// delivered atomically.
     fn in_atomic_transaction(&self) -> bool {
@@ -423,6 +428,9 @@ impl<C: RouteWriter> DeliveryLoop<C> {
 
         let _busy = self.writer.timer.busy(Bottleneck::Processing);
         let outcome = self.route_writer.write_batch(batch, &mut self.writer)?;
+        if let Some(shards) = self.route_writer.active_shards() {
+            self.throttle.set_shards(shards);
+        }
         self.throttle.spend(self.writer.elapsed(), outcome.bytes, outcome.rows);
         if outcome.commit_now {
             self.writer.ensure_open()?;

@@ -43,10 +43,12 @@ pub(crate) enum RestartReason {
     FailedCatchUp,
     /// A target topic has been deleted, created again or given more partitions.
     TargetTopics,
-    /// A copy has new topics or partitions.
-    SourceTopics,
-    /// The blocked topics of a copy are due for another attempt.
-    BlockedTopics,
+    /// A copy shard that has no producer, because it had no partitions, has got one.
+    FirstPartition,
+    /// A copy shard has no partitions, and other shards now have some, so it closes its clients.
+    NoPartitions,
+    /// A new target topic of a copy needs smaller batches, or another setting of idempotence.
+    ProducerSettings,
     /// A record of a copy does not fit into the producer's queue, or into its topic.
     LargeRecord,
     /// A target partition of a copy ends before its last copied record.
@@ -61,8 +63,9 @@ impl fmt::Display for RestartReason {
             Self::JoinedTable => f.write_str("a new table needs a new replication connection"),
             Self::FailedCatchUp => f.write_str("the backlog could not be read by SQL"),
             Self::TargetTopics => f.write_str("a target topic was deleted or has changed"),
-            Self::SourceTopics => f.write_str("the source has new topics or partitions"),
-            Self::BlockedTopics => f.write_str("topics are due for another attempt"),
+            Self::FirstPartition => f.write_str("the shard's first partition needs a producer"),
+            Self::NoPartitions => f.write_str("a shard without partitions needs no producer"),
+            Self::ProducerSettings => f.write_str("a new topic needs other producer settings"),
             Self::LargeRecord => f.write_str("a large record needs a new producer"),
             Self::TruncatedTarget => f.write_str("a target partition ends before its last copy"),
         }

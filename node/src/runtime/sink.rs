@@ -22,6 +22,10 @@ use super::kill::KillSwitch;
 use super::positions::{SealedPosition, StoredPosition};
 use super::target::SinkTopic;
 
+/// How long a producer may take to learn of new partitions. It is short, because a transaction may
+/// be open.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A record and its destination topic.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutgoingRecord<'a> {
@@ -47,6 +51,15 @@ impl Sink {
             Self::Leased(sink) => {
                 sink.producer.topic(&topic.name, topic.compression);
             }
+        }
+    }
+
+    /// Waits until the producer knows the new partition counts of topics that are in the sink's
+    /// list. Call it before the first record for an added partition.
+    pub(crate) fn expect_partitions(&mut self, totals: &[(&str, u32)]) -> Result<(), Fault> {
+        match self {
+            Self::Fenced(sink) => sink.producer.expect_partitions(totals, METADATA_TIMEOUT),
+            Self::Leased(sink) => sink.producer.expect_partitions(totals, METADATA_TIMEOUT),
         }
     }
 

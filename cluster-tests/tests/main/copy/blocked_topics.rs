@@ -4,7 +4,7 @@ use std::{fs, thread};
 
 use tidewire_cluster_tests::prelude::*;
 
-use super::{fill, record_in, wait_for_partitions};
+use super::{fill, pipelines_started, record_in, wait_for_partitions};
 
 #[test(guarantee = "A deleted topic or lost records block only that topic or partition")]
 fn deleted_topics_and_lost_records_block_nothing_else() {
@@ -171,7 +171,11 @@ fn revoked_rights_are_named_and_a_quiet_topic_keeps_its_delay() {
     let delay = std::time::Duration::from_millis(status["delayMs"].as_u64().unwrap());
     assert!(delay + std::time::Duration::from_secs(2) < copied.elapsed(), "{status}");
 
+    let pipelines = pipelines_started(&task);
     task.source.allow_only("revoked.orders", &[]).unwrap();
     task.wait_for(|status| status["problemCount"] == 0);
     task.wait_for_log(&["topic revoked.orders is no longer blocked"]);
+    task.source.write("revoked.orders", "allowed", 0..5);
+    until("the topic is copied again", || task.target.values("revoked.orders").len() == 10);
+    assert_eq!(pipelines_started(&task), pipelines, "{}", task.run("logs"));
 }

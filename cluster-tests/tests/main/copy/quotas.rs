@@ -20,6 +20,13 @@ fn copy_starts_although_the_precheck_uses_up_the_mutation_quota() {
         fill(&task.source, "orders", 2, 5);
         task.start(lines);
         assert_eq!(task.prove(&["orders"]), 5);
+
+        // A new topic waits for the quota, and the others continue.
+        fill(&task.source, "clicks", 1, 5);
+        task.wait_for_log(&["quota controller_mutation_rate"]);
+        task.source.write("orders", "later", 0..5);
+        until("the first topic is copied", || task.target.values("orders").len() == 10);
+        assert!(!task.target.topics().unwrap().contains(&"clicks".to_owned()));
     });
 }
 

@@ -3,7 +3,7 @@
 
 use tidewire_cluster_tests::prelude::*;
 
-use super::{fill, wait_for_partitions};
+use super::{consume, fill, pipelines_started, record_in, wait_for_partitions, wait_for_unread};
 
 const TOPICS: &str = "topics: [{match: [orders, 'clicks-*']}]";
 
@@ -22,6 +22,78 @@ fn assert_update_fails(task: &CopyTask, lines: &str, text: &str) -> String {
     let file = task.cluster.file(task.document(lines));
     let output = task.cluster.exits(&format!("task apply -f {file}"), 5, &[text]);
     output.stdout + &output.stderr
+}
+
+fn check_joins_without_restart(options: &str) {
+    let mut task =
+        start(2, &format!("shards: 1\n{TOPICS}\nsyncGroups: {{match: [app]}}\n{options}"));
+    task.source.set_partitions("orders", 3).unwrap();
+    task.source.send("orders", &[record_in(2, "added"), record_in(0, "old")]);
+    // This topic sorts before the one that the pipeline began with.
+    fill(&task.source, "clicks-a", 1, 10);
+    consume(&task.source, "app", "clicks-a", 4);
+    wait_for_partitions(&task.target, "orders", 3);
+    wait_for_partitions(&task.target, "clicks-a", 1);
+    assert_eq!(task.prove(&["orders", "clicks-a"]), 22);
+    wait_for_unread(&task.target, "app", "clicks-a", 6);
+
+    // A topic that is blocked when it joins does not interrupt the others either.
+    fill(&task.target, "clicks-b", 1, 3);
+    fill(&task.source, "clicks-b", 1, 3);
+    assert_eq!(task.wait_for_problem("is not empty")["topic"], "clicks-b");
+    assert_eq!(pipelines_started(&task), 1, "{}", task.run("logs"));
+
+    // The next owner finds the offsets and the pins of what has joined.
+    task.source.delete_topic("clicks-b").unwrap();
+    task.pause();
+    task.source.write("clicks-a", "later", 0..5);
+    task.resume();
+    assert_eq!(task.prove(&["orders", "clicks-a"]), 27);
+    task.target.delete_topic("clicks-a").unwrap();
+    faults::kill_owner(&mut task).unwrap();
+    assert_eq!(task.wait_for_problem("does not exist any more")["topic"], "clicks-a");
+}
+
+#[test(guarantee = "New topics and partitions join a copy without a restart")]
+fn new_topics_and_partitions_join_without_restart() {
+    check_joins_without_restart("onBadRecord: {deadLetterTopic: rejected}");
+}
+
+#[test]
+fn new_topics_and_partitions_join_without_restart_with_librdkafka() {
+    check_joins_without_restart("dataPath: librdkafka");
+}
+
+#[test]
+fn at_least_once_new_topics_and_partitions_join_without_restart() {
+    check_joins_without_restart("delivery: at_least_once");
+}
+
+/// Each topic's join is interrupted one step later than that of the previous topic.
+#[test(guarantee = "A crash while a topic joins a copy loses and repeats nothing")]
+fn join_survives_a_crash_between_any_two_steps() {
+    let steps = ["before_join_record", "before_end_txn", "after_join_record", "before_join_open"];
+    let mut task = start(2, &format!("shards: 1\nexistingData: rewrite\n{TOPICS}"));
+    for (number, step) in steps.into_iter().enumerate() {
+        let topic = format!("clicks-{number}");
+        task.target.create_topic(&topic, 1, &[]).unwrap();
+        task.target.write(&topic, "of the past", 0..3);
+        task.cluster.points.arm(step).unwrap();
+        let written = fill(&task.source, &topic, 1, 10);
+        let blocked = faults::wait_blocked_at(&task, step).unwrap();
+        faults::kill_node(&mut task, &blocked).unwrap();
+        task.catch_up();
+        assert_eq!(task.target.values(&topic), written, "killed at {step}");
+    }
+}
+
+#[test]
+fn topic_that_needs_smaller_batches_gets_a_new_producer() {
+    let task = start(1, &format!("shards: 1\n{TOPICS}"));
+    task.source.create_topic("clicks-a", 1, &[("max.message.bytes", "20000")]).unwrap();
+    task.source.write("clicks-a", "click", 0..10);
+    task.wait_for_log(&["restarting, because a new topic needs other producer settings"]);
+    assert_eq!(task.prove(&["orders", "clicks-a"]), 20);
 }
 
 fn check_existing_data_for_new_topics(delivery: &str) {
@@ -61,8 +133,11 @@ fn at_least_once_existing_data_policy_applies_to_new_topics() {
 /// next owner must not mistake them for pre-existing data.
 fn kill_owner_before_first_checkpoint(delivery: &str, point: &str) {
     let mut task = start(2, &format!("shards: 1\ndelivery: {delivery}\n{TOPICS}"));
-    task.cluster.points.arm(point).unwrap();
+    task.cluster.points.arm("before_join_open").unwrap();
     let clicks = fill(&task.source, "clicks-a", 1, 10);
+    faults::wait_blocked_at(&task, "before_join_open").unwrap();
+    task.cluster.points.arm(point).unwrap();
+    task.cluster.points.release("before_join_open").unwrap();
     let blocked = faults::wait_blocked_at(&task, point).unwrap();
     assert!(task.target.end_offsets("clicks-a").is_ok());
     faults::kill_node(&mut task, &blocked).unwrap();
@@ -129,7 +204,7 @@ fn empty_shards_use_no_capacity_until_they_get_partitions() -> Result<()> {
     });
 
     task.source.create_topic("clicks", 4, &[])?;
-    task.source.send("clicks", &[0, 1, 2, 3].map(|partition| super::record_in(partition, "click")));
+    task.source.send("clicks", &[0, 1, 2, 3].map(|partition| record_in(partition, "click")));
     wait_for_empty_shards(0)?;
     assert_eq!(task.prove(&["orders", "clicks"]), 9);
     Ok(())

@@ -94,7 +94,8 @@ impl Model {
         }
         let epoch = Epoch(1);
         let claim = PositionEntry { serial: 1, epoch, claim: true, position, topics: Vec::new() };
-        let mut progress = CopyProgress::resume(&claim, layout, &starts);
+        let mut progress = CopyProgress::new(&claim);
+        progress.add_slots(layout, &starts);
         for (slot, start) in starts.iter().enumerate() {
             let copied = i64::from(start.partition) * 7 + 1;
             let next = (start.offset + copied).min(end);

@@ -49,24 +49,21 @@ pub(super) struct FetchedPartitions {
 }
 
 impl FetchedPartitions {
-    pub(super) fn new(
-        partitions: &[SourcePartition],
-        topics: Arc<KafkaAdmin>,
-        fallback: LibrdkafkaFallback,
-    ) -> Self {
-        let all: Vec<_> = partitions.iter().map(FetchedPartition::new).collect();
-        let slots = all
-            .iter()
-            .map(|partition| (partition.topic.clone(), partition.number))
-            .zip(0..)
-            .collect();
+    pub(super) fn new(topics: Arc<KafkaAdmin>, fallback: LibrdkafkaFallback) -> Self {
         Self {
-            all,
-            slots,
+            all: Vec::new(),
+            slots: BTreeMap::new(),
             names: BTreeMap::new(),
             metadata: ClusterMetadata::default(),
             topics,
             fallback,
+        }
+    }
+
+    pub(super) fn add(&mut self, partitions: &[SourcePartition]) {
+        for partition in partitions.iter().map(FetchedPartition::new) {
+            self.slots.insert((partition.topic.clone(), partition.number), self.all.len());
+            self.all.push(partition);
         }
     }
 

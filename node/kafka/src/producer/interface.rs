@@ -98,6 +98,15 @@ pub trait TransactionalClient: Debug + Send + Sync {
     /// codec.
     fn register_topic(&mut self, name: &str, compression: Option<Compression>) -> TopicHandle;
 
+    /// Waits until the producer knows that these topics have at least this many partitions. Call it
+    /// before writing to a partition that was added after the topic's first record.
+    ///
+    /// # Errors
+    ///
+    /// A transient error if the brokers do not report the partitions within `timeout`.
+    fn expect_partitions(&mut self, totals: &[(&str, u32)], timeout: Duration)
+    -> Result<(), Fault>;
+
     /// Begins a transaction. No request is sent until the first record.
     ///
     /// # Errors

@@ -43,6 +43,20 @@ impl PlainProducer {
         self.queue.add_topic(name, compression)
     }
 
+    /// Waits until the producer knows that these topics have at least this many partitions. Call it
+    /// before writing to a partition that was added after the topic's first record.
+    ///
+    /// # Errors
+    ///
+    /// A transient error if the brokers do not report the partitions within `timeout`.
+    pub fn expect_partitions(
+        &mut self,
+        totals: &[(&str, u32)],
+        timeout: Duration,
+    ) -> Result<(), Fault> {
+        self.queue.expect_partitions(totals, timeout)
+    }
+
     /// Queues a copy of a record for the topic with the given index. A `None` value is a tombstone.
     ///
     /// # Errors

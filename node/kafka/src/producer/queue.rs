@@ -1,9 +1,10 @@
 //! A producer's queue of undelivered records: adding to it, waiting for it to drain, and its
 //! statistics.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::documents::spec::Compression;
@@ -14,7 +15,7 @@ use super::drain::FlushTracker;
 use super::{QueueStatus, SendOutcome};
 use crate::config::KafkaSettings;
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
-use crate::ffi::{NativeClient, ProducerRecord};
+use crate::ffi::{MetadataScope, NativeClient, ProducerRecord};
 use crate::side::ClusterSide;
 
 /// Number of sends between polls for delivery reports. It keeps reports from filling the queue at
@@ -23,6 +24,9 @@ const SENDS_PER_POLL: u32 = 64;
 
 /// The brokers' default `max.message.bytes`, without the batch header.
 const DEFAULT_LIMIT_BYTES: usize = 1 << 20;
+
+/// The interval between Metadata requests while new partitions are missing.
+const METADATA_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a record was not queued.
 pub(super) enum SendError {
@@ -58,6 +62,34 @@ impl ProducerQueue {
     pub(super) fn add_topic(&mut self, name: &str, compression: Option<Compression>) -> usize {
         self.topics.push(DestinationTopic::new(name, compression));
         self.topics.len() - 1
+    }
+
+    /// Refreshes the metadata until it has these partition counts. librdkafka refuses a record for
+    /// a partition that it does not know, and refreshes by itself only every five minutes.
+    pub(super) fn expect_partitions(
+        &self,
+        totals: &[(&str, u32)],
+        timeout: Duration,
+    ) -> Result<(), Fault> {
+        if totals.is_empty() {
+            return Ok(());
+        }
+        let totals: BTreeMap<_, _> = totals.iter().copied().collect();
+        let deadline = Instant::now() + timeout;
+        loop {
+            // The response lacks the topics that the client has not used. It asks for those later.
+            let known = self.client.topic_metadata(MetadataScope::Known, timeout);
+            let outdated =
+                known.map_err(|error| error.fault("producer"))?.into_iter().find(|topic| {
+                    totals.get(&*topic.name).is_some_and(|total| topic.partitions < *total as usize)
+                });
+            let Some(topic) = outdated else { return Ok(()) };
+            if Instant::now() >= deadline {
+                let object = format!("topic {}", topic.name);
+                return Err(metadata_not_propagated(ClusterSide::Target, object));
+            }
+            std::thread::sleep(METADATA_INTERVAL);
+        }
     }
 
     /// Returns the names of the topics, in index order.

@@ -213,6 +213,14 @@ impl TransactionalClient for TransactionalProducer {
         self.lifecycle.handle(index)
     }
 
+    fn expect_partitions(
+        &mut self,
+        totals: &[(&str, u32)],
+        timeout: Duration,
+    ) -> Result<(), Fault> {
+        self.queue.expect_partitions(totals, timeout)
+    }
+
     fn begin(&mut self) -> Result<(), Fault> {
         self.lifecycle.expect(ProducerPhase::Ready)?;
         // Reset the count of EndTxn requests.

@@ -26,7 +26,8 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Receives the number of topics that have been created or expanded, and their total: before each
-/// request, and repeatedly during a wait for [`KafkaAdmin::mutation_quota`]. An error ends the work.
+/// request, and repeatedly during a wait for [`KafkaAdmin::mutation_quota`]. An error ends the
+/// work.
 pub type CreationProgress<'a> = &'a dyn Fn(usize, usize) -> Result<(), Fault>;
 
 /// One result per topic, in request order.

@@ -95,7 +95,8 @@ impl CopyWriter {
             outcome.bytes += bytes;
             let batch =
                 WholeBatch { partition: self.slots[slot].partition, records: batch, tag: slot };
-            writer.send_batch(self.slots[slot].target, batch, bytes)?;
+            let topic = self.checks.bad_records.sink_topics() + self.slots[slot].target;
+            writer.send_batch(topic, batch, bytes)?;
             self.on_sent(slot, part.offsets.clone(), bytes, part.batch.max_timestamp());
         } else {
             let codec = self.checks.admission.codec.unwrap_or_else(|| part.batch.codec());
@@ -177,7 +178,7 @@ impl CopyWriter {
 
         let stamp = record.timestamp.millis();
         let outgoing = OutgoingRecord {
-            topic: slot.target,
+            topic: self.checks.bad_records.sink_topics() + slot.target,
             record: ProducerRecord {
                 partition: slot.partition,
                 key: record.key,

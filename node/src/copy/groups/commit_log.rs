@@ -59,6 +59,18 @@ impl CommitLog {
         Ok(log)
     }
 
+    /// Takes over the histories of a log with fewer partitions, unless they can be read again.
+    pub(super) fn inherit(&mut self, earlier: &Self) {
+        if self.is_durable() {
+            return;
+        }
+        for (at, index) in self.partitions.iter().zip(0..) {
+            for group in earlier.histories.keys() {
+                set(&mut self.histories, group, index, earlier.get(group, at));
+            }
+        }
+    }
+
     /// Whether the histories are stored in the positions topic, and so survive a restart.
     pub(super) fn is_durable(&self) -> bool {
         self.section.is_some()

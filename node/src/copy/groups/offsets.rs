@@ -74,6 +74,16 @@ impl GroupOffsets {
         }
     }
 
+    /// Changes to the partitions of `maps`, which must include the present ones.
+    pub(super) fn with_partitions(self, store: &MapStore, maps: &PartitionMaps) -> Self {
+        if maps.len() == self.targets.len() {
+            return self;
+        }
+        let mut wider = Self::new(&self.sync, &self.target, store, maps);
+        wider.log.inherit(&self.log);
+        Self { reads_other_topics: self.reads_other_topics, ..wider }
+    }
+
     /// Stops collecting the groups' offsets in other topics. A shard would otherwise also fetch the
     /// offsets of all other shards.
     pub(super) fn without_other_topics(self) -> Self {

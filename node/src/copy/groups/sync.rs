@@ -127,9 +127,11 @@ impl GroupSync {
         }
         let mut listed = self.list()?;
         listed.members.retain(|name, _| self.sync.selects(name));
-        let offsets = self.offsets.get_or_insert_with(|| {
-            GroupOffsets::new(&self.sync, &self.target, store, maps).without_other_topics()
-        });
+        let offsets = match self.offsets.take() {
+            Some(offsets) => offsets.with_partitions(store, maps),
+            None => GroupOffsets::new(&self.sync, &self.target, store, maps).without_other_topics(),
+        };
+        let offsets = self.offsets.insert(offsets);
         let groups = offsets.groups(&listed)?;
         let names = groups.iter().map(|group| &group.name);
         let mut waiting = names.filter(|name| Some(*name) > self.last_turn.as_ref());

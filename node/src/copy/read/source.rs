@@ -1,12 +1,17 @@
 //! The source client of either data path, and what it returns.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_copy::batch_read::{FetchStep, FetchSteps, divide};
-use tidewire_kafka::{FetchedRecords, SourceConsumer, SourceOutage};
+use tidewire_kafka::{FetchedRecords, SourceConsumer, SourceLimits, SourceOutage, SourcePartition};
 use tidewire_kafka_batch::BatchFetcher;
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::Limits;
+
+use crate::copy::prepare::ShardContext;
+use crate::runtime::data_path::PathChoice;
+use crate::runtime::target::REQUEST_TIMEOUT;
 
 /// The result of one poll.
 pub(crate) enum PolledRecords {
@@ -36,6 +41,56 @@ pub(crate) enum CopySource {
 }
 
 impl CopySource {
+    /// Creates the client, and gives it its first partitions. Blocks.
+    pub(in crate::copy) fn open(
+        shard: &ShardContext,
+        path: &PathChoice,
+        partitions: &[SourcePartition],
+    ) -> Result<Self, Fault> {
+        let settings = &shard.source;
+        let limits = source_limits(shard, partitions.len());
+        shard.state.lock().trusts_followers =
+            matches!(path, PathChoice::Librdkafka) && settings.rack().is_some();
+
+        let mut source = match path {
+            PathChoice::Batch(fallback) => {
+                let topics = Arc::clone(&shard.clients.source);
+                Self::Batch {
+                    fetcher: Box::new(BatchFetcher::open(
+                        settings,
+                        &limits,
+                        &[],
+                        topics,
+                        fallback,
+                    )?),
+                    limits: shard.task.limits,
+                    pending: Default::default(),
+                }
+            }
+            PathChoice::Librdkafka => {
+                Self::Librdkafka(Box::new(SourceConsumer::for_copying(settings, limits)?))
+            }
+        };
+        source.add(shard, partitions, partitions.len())?;
+        Ok(source)
+    }
+
+    /// Gives the next slots to `partitions`, after which the client has `total`. librdkafka keeps
+    /// the fetch sizes with which it was created.
+    pub(super) fn add(
+        &mut self,
+        shard: &ShardContext,
+        partitions: &[SourcePartition],
+        total: usize,
+    ) -> Result<(), Fault> {
+        match self {
+            _ if partitions.is_empty() => {}
+            Self::Librdkafka(consumer) => drop(consumer.assign(partitions, REQUEST_TIMEOUT)?),
+            Self::Batch { fetcher, .. } => fetcher.add(partitions, &source_limits(shard, total)),
+        }
+        Ok(())
+    }
+
     /// Returns records up to about `max_bytes`, or `None` if nothing arrives within `timeout`.
     pub(super) fn poll(
         &mut self,
@@ -98,5 +153,28 @@ impl CopySource {
             Self::Librdkafka(consumer) => consumer.metadata_requests(),
             Self::Batch { fetcher, .. } => fetcher.metadata_requests(),
         }
+    }
+}
+
+fn source_limits(shard: &ShardContext, partitions: usize) -> SourceLimits {
+    cap_to_rate_limits(SourceLimits::for_partitions(partitions), &shard.task.limits)
+        .at_distance(shard.clients.source.round_trip())
+}
+
+/// Caps the batch size at one second of the task's rate limits, because the throttle cannot split a
+/// batch.
+fn cap_to_rate_limits(limits: SourceLimits, allowed: &Limits) -> SourceLimits {
+    SourceLimits {
+        batch_records: cap_to_rate(limits.batch_records, allowed.rows_per_second),
+        batch_bytes: cap_to_rate(limits.batch_bytes, allowed.bytes_per_second.0),
+        ..limits
+    }
+}
+
+/// Caps `limit` at `per_second`. A rate of zero is unlimited.
+fn cap_to_rate(limit: usize, per_second: u64) -> usize {
+    match usize::try_from(per_second) {
+        Ok(per_second) if per_second > 0 => limit.min(per_second),
+        _ => limit,
     }
 }

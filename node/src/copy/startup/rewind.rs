@@ -16,8 +16,9 @@ use tidewire_shared::{
     Remedy, RewindOffset, ShardId,
 };
 
-use super::{KafkaStartup, bounds, layout};
+use super::{KafkaStartup, layout};
 use crate::copy::clients::source_settings;
+use crate::copy::prepare::bounds;
 use crate::copy::state::CopyState;
 use crate::runtime::assignment::{RetiredShard, ShardAssignment};
 use crate::runtime::blocking::blocking;
@@ -153,7 +154,7 @@ impl KafkaStartup<'_> {
         let source = self.clients().await?.source;
         let rules = self.task.topics.clone();
         let rank = self.rank;
-        self.layout = blocking(move || layout(&rules, &source, rank, true)).await?;
+        self.found.layout = blocking(move || layout(&rules, &source, rank, true)).await?;
         let StartupFact::StartInherited(position, pins) = self.initial_position().await? else {
             return Ok(None);
         };

@@ -60,6 +60,10 @@ impl TransactionalClient for FakeProducer {
         ProducerLifecycle::new("fake").handle(0)
     }
 
+    fn expect_partitions(&mut self, _: &[(&str, u32)], _: Duration) -> Result<(), Fault> {
+        Ok(())
+    }
+
     fn begin(&mut self) -> Result<(), Fault> {
         Ok(())
     }
@@ -325,7 +329,7 @@ async fn batch_is_committed_without_a_further_one_and_a_failing_batch_is_aborted
 
 #[tokio::test]
 async fn restart_without_a_leader_commits_and_keeps_the_producer() {
-    let restart = PipelineExit::Restart(RestartReason::TargetTopics);
+    let restart = PipelineExit::Restart(RestartReason::TruncatedTarget);
     let batch = vec![Step::Send("a"), Step::End(restart.clone())];
     assert_eq!(Shard::start().end_with(batch).await, ending(restart, &["a"], true));
 }
@@ -431,7 +435,7 @@ fn for_both_routes(test: impl AsyncFn(Route)) {
 
 #[test]
 fn source_ends_a_route_with_its_reason_after_a_commit() {
-    let restart = PipelineExit::Restart(RestartReason::TargetTopics);
+    let restart = PipelineExit::Restart(RestartReason::TruncatedTarget);
     for exit in [restart, PipelineExit::Stopped, PipelineExit::Failed(fault(FaultKind::Decode))] {
         for_both_routes(async |Route { shard, reads, .. }| {
             assert!(reads.send(Ok(vec![Step::Send("a")])).await.is_ok());

@@ -5,44 +5,36 @@ use tidewire_copy::offset_map::{MapDetail, append, move_source};
 use tidewire_shared::documents::spec::ExistingData;
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, counted};
 
-use super::KafkaStartup;
+use super::{Preparation, ShardContext};
 use crate::copy::maps::{MapStore, identify, returned_maps};
-use crate::runtime::blocking::blocking;
 
-impl KafkaStartup<'_> {
+impl Preparation<'_> {
     /// Skips the records that an earlier task copied in the opposite direction before its cutover.
     /// Each new partition with such records gets the inverse of that task's offset map, so that
     /// offsets among the original records translate too, and starts no earlier than the end of that
     /// map.
-    pub(super) async fn skip_returned(
+    pub(in crate::copy) fn skip_returned(
         &mut self,
         mut position: KafkaPosition,
     ) -> Result<KafkaPosition, Fault> {
-        let has_new = self
-            .layout
+        let ShardContext { task, cluster, task_id, source, clients, .. } = self.shard;
+        let layout = &self.found.layout;
+        let has_new = layout
             .partitions()
             .any(|at| is_new_partition(&position, &at.copied.source.name, at.partition));
-        if !has_new || self.task.existing_data != ExistingData::Append {
+        if !has_new || task.existing_data != ExistingData::Append {
             return Ok(position);
         }
 
-        let source = self.source.clone();
-        let target = self.clients().await?.target;
-        let topics = self
-            .layout
+        let topics = layout
             .topics_of_shard()
             .map(|topic| ((topic.source.name.clone(), topic.source.id), topic.target.clone()));
-        let topics = topics.collect();
-        let maps = blocking(move || {
-            let topics = identify(&target, topics)?;
-            returned_maps(&source, target.cluster_id().as_ref(), &topics)
-        });
-
-        let mut maps = match maps.await {
+        let topics = identify(&clients.target, topics.collect())?;
+        let mut maps = match returned_maps(source, clients.target.cluster_id().as_ref(), &topics) {
             // Only log a denial. Most tasks do not copy topics back, and so need no access to the
             // source's positions topic.
             Err(fault) if fault.kind == FaultKind::SourceDenied => {
-                self.log_lines.push(format!(
+                self.found.log_lines.push(format!(
                     "cannot tell whether a topic was cut over from the target, so such records would be \
                      copied back: {}: {}",
                     fault.object, fault.message
@@ -52,7 +44,9 @@ impl KafkaStartup<'_> {
             maps => maps?,
         };
 
-        maps.retain(|(topic, partition), _| is_new_partition(&position, topic, *partition));
+        maps.retain(|(topic, partition), _| {
+            layout.copies(topic, *partition) && is_new_partition(&position, topic, *partition)
+        });
         if maps.is_empty() {
             return Ok(position);
         }
@@ -68,15 +62,12 @@ impl KafkaStartup<'_> {
             known.partitions.insert(*partition, PartitionPosition { next, leader_epoch: None });
             known.maps.insert(*partition, map);
         }
-        self.log_lines.push(format!(
+        self.found.log_lines.push(format!(
             "{} will start after the records that were cut over from the target",
             counted(maps.len(), "partition")
         ));
 
-        let task = self.task.clone();
-        let cluster = self.cluster.clone();
-        let id = self.task_id.clone();
-        blocking(move || MapStore::open(&task, &cluster, &id)?.save(maps.iter())).await?;
+        MapStore::open(task, cluster, task_id)?.save(maps.iter())?;
         Ok(position)
     }
 }

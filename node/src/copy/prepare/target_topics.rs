@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 
 use tidewire_copy::{CopiedTopic, CopyLayout, new_topic_configs, replication_factor};
 use tidewire_delivery::facts::TopicFacts;
-use tidewire_kafka::topics::{KafkaAdmin, NewTopic, NewTopicConfigs};
+use tidewire_kafka::topics::{CreationProgress, KafkaAdmin, NewTopic, NewTopicConfigs};
 use tidewire_shared::documents::spec::{BadCopyRecord, KafkaTask};
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
 use crate::copy::clients::unless_refused;
-use crate::runtime::startup::StartupProgress;
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::runtime::writers::OwnerCheck;
 
@@ -29,19 +28,19 @@ pub(super) struct TargetPreparation<'a> {
     pub(super) pinned: BTreeMap<&'a str, u32>,
     /// The topics and partitions that the shard copies.
     pub(super) layout: &'a CopyLayout,
-    pub(super) owner_check: Option<OwnerCheck>,
-    pub(super) progress: StartupProgress,
+    pub(super) owner_check: Option<&'a OwnerCheck>,
+    pub(super) progress: CreationProgress<'a>,
 }
 
-type TopicDescriptions = Vec<(String, Option<TopicFacts>)>;
+/// The facts of each target topic, or `None` if it does not exist.
+pub(in crate::copy) type TopicDescriptions = Vec<(String, Option<TopicFacts>)>;
 
 impl TargetPreparation<'_> {
     /// Ensures that each target topic exists with at least as many partitions as its source, except
-    /// for deleted pinned topics. Returns the topic descriptions and a log line for each change.
-    pub(super) fn ensure(&self) -> Result<(TopicDescriptions, Vec<String>), Fault> {
+    /// for deleted pinned topics. Adds a log line for each change.
+    pub(super) fn ensure(&self, log_lines: &mut Vec<String>) -> Result<TopicDescriptions, Fault> {
         let topics: Vec<&CopiedTopic> = self.layout.topics_of_shard().collect();
         let topics = topics.as_slice();
-        let mut log_lines = Vec::new();
         let described = self.target.retry_if_stale(
             || self.describe(topics),
             |described| {
@@ -56,10 +55,10 @@ impl TargetPreparation<'_> {
         self.reject_owned(&described)?;
         self.ensure_dead_letter_topic()?;
 
-        let mut changed = self.create_missing(topics, &described, &mut log_lines)?;
-        changed |= self.add_partitions(topics, &described, &mut log_lines)?;
+        let mut changed = self.create_missing(topics, &described, log_lines)?;
+        changed |= self.add_partitions(topics, &described, log_lines)?;
         if !changed {
-            return Ok((described, log_lines));
+            return Ok(described);
         }
 
         let deadline = Instant::now() + REQUEST_TIMEOUT;
@@ -73,7 +72,7 @@ impl TargetPreparation<'_> {
                     None => !self.was_deleted(name),
                 });
             match pending {
-                None => return Ok((described, log_lines)),
+                None => return Ok(described),
                 Some((topic, _)) if Instant::now() >= deadline => {
                     return Err(not_visible_yet(&topic.target));
                 }
@@ -172,8 +171,7 @@ impl TargetPreparation<'_> {
         }
 
         let wanted = plans.clone();
-        let progress = &|created, total| self.show_progress(created, total);
-        let outcomes = self.target.create_reducing(&mut plans, progress, REQUEST_TIMEOUT)?;
+        let outcomes = self.target.create_reducing(&mut plans, self.progress, REQUEST_TIMEOUT)?;
         for ((name, created), (wanted, plan)) in
             outcomes.into_iter().zip(wanted.into_iter().zip(plans))
         {
@@ -191,10 +189,6 @@ impl TargetPreparation<'_> {
             }
         }
         Ok(true)
-    }
-
-    fn show_progress(&self, done: usize, total: usize) -> Result<(), Fault> {
-        self.progress.show_topic_changes(self.target, done, total)
     }
 
     fn ensure_dead_letter_topic(&self) -> Result<(), Fault> {
@@ -220,7 +214,7 @@ impl TargetPreparation<'_> {
             configs: NewTopicConfigs::default(),
         };
         self.target
-            .create(&[plan], REQUEST_TIMEOUT)?
+            .create_reducing(&mut [plan], self.progress, REQUEST_TIMEOUT)?
             .into_iter()
             .try_for_each(|(_, result)| result.map(drop))
     }
@@ -247,8 +241,7 @@ impl TargetPreparation<'_> {
             return Ok(false);
         }
 
-        let progress = &|expanded, total| self.show_progress(expanded, total);
-        let outcomes = self.target.add_partitions(&undersized, progress, REQUEST_TIMEOUT)?;
+        let outcomes = self.target.add_partitions(&undersized, self.progress, REQUEST_TIMEOUT)?;
         for ((_, partitions), (name, result)) in undersized.iter().zip(outcomes) {
             match result {
                 Ok(()) => {

@@ -5,82 +5,83 @@ use std::time::Duration;
 
 use tidewire_copy::offset_map::{MapDetail, append, is_current};
 use tidewire_copy::{CopyLayout, lost_copies};
+use tidewire_delivery::startup::TopicPin;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::{Fault, KafkaPosition};
 
-use super::KafkaStartup;
+use super::{Preparation, ShardContext};
 use crate::copy::clients::ClusterClient;
 use crate::copy::groups::lookup::TranslationClusters;
 use crate::copy::maps::{MapStore, MappedPartition, PartitionMaps};
 use crate::copy::truncation::{TargetOffsets, remaining_maps, replaced_targets, target_ends};
-use crate::runtime::blocking::blocking;
 
 /// How long to wait before checking an apparent truncation again. Before Kafka 2.2, a new leader
 /// reports an earlier high watermark until its followers have fetched.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
 
-impl KafkaStartup<'_> {
+impl Preparation<'_> {
     /// Shortens the maps of truncated target partitions, and blocks those that have lost copies. A
     /// partition that was already rewound far enough continues.
-    pub(super) async fn verify_target_logs(
+    pub(super) fn verify_target_logs(
         &mut self,
         position: &KafkaPosition,
+        pins: &[TopicPin],
     ) -> Result<(), Fault> {
-        let remaining = self.truncated_maps(position).await?;
-        let state = &mut *self.state.lock();
-        state.truncated_maps.retain(|(topic, number), _| !self.layout.copies(topic, *number));
+        let remaining = self.truncated_maps(position, pins)?;
+        let layout = &mut self.found.layout;
+        let state = &mut *self.shard.state.lock();
+        state.truncated_maps.retain(|(topic, number), _| !layout.copies(topic, *number));
         let mut losses = Vec::new();
         for (at, MappedPartition { target_topic, mut map }) in remaining {
             let (topic, number) = &at;
             let Some(recorded) = position.of(topic, *number) else { continue };
             if let Some(fault) = lost_copies(topic, *number, &target_topic, &map, recorded.next) {
-                state.blocks.add(&fault, &self.layout);
+                state.blocks.add(&fault, layout);
                 losses.push((at.clone(), fault));
             }
             // Thin the map to the few points that a position record holds.
             append(&mut map, &[], MapDetail::POSITION);
             state.truncated_maps.insert(at, map);
         }
-        state.reused_offsets.retain(|(topic, number), _| !self.layout.copies(topic, *number));
-        self.layout = state.blocks.apply(std::mem::take(&mut self.layout));
+        state.reused_offsets.retain(|(topic, number), _| !layout.copies(topic, *number));
+        *layout = state.blocks.leave_out(std::mem::take(layout));
         // A partition can remain unblocked, because the number of blocks is limited. Its loss then
         // fails the shard.
         let unblocked =
-            losses.into_iter().find(|((topic, number), _)| self.layout.copies(topic, *number));
+            losses.into_iter().find(|((topic, number), _)| layout.copies(topic, *number));
         unblocked.map_or(Ok(()), |(_, fault)| Err(fault))
     }
 
     /// Returns the maps of what remains in the truncated partitions, and saves their details.
-    async fn truncated_maps(&mut self, position: &KafkaPosition) -> Result<PartitionMaps, Fault> {
-        let clients = self.clients().await?;
-        let source = ClusterClient::with(&self.source, &clients.source);
-        let target = ClusterClient::with(&self.target.settings, &clients.target);
-        let mut maps = recorded_maps(&self.layout, position);
-        let reused = self.state.lock().reused_offsets.clone();
-        let task = self.task.clone();
-        let cluster = self.cluster.clone();
-        let id = self.task_id.clone();
-        let pins = self.target.pins.clone();
-        blocking(move || {
-            if cuts(&target.topics, &maps, &reused)?.is_empty() {
-                return Ok(PartitionMaps::new());
-            }
-            std::thread::sleep(CONFIRMATION_DELAY);
-            let cuts = cuts(&target.topics, &maps, &reused)?;
-            // A topic may have been replaced since the startup checked its pin.
-            let shorter: BTreeSet<_> = cuts.keys().map(|at| &maps[at].target_topic).collect();
-            let pinned = pins.iter().filter(|pin| shorter.contains(&pin.name)).collect();
-            if let Some((_, fault)) = replaced_targets(&target.topics, &pinned)?.pop_first() {
-                return Err(fault);
-            }
-            let store = MapStore::open(&task, &cluster, &id)?;
-            store.load(&mut maps)?;
-            let clusters = TranslationClusters { from: Some(&source), to: &target };
-            let remaining = remaining_maps(clusters, &maps, &cuts)?;
-            store.save(remaining.iter().map(|(at, partition)| (at, &partition.map)))?;
-            Ok(remaining)
-        })
-        .await
+    fn truncated_maps(
+        &self,
+        position: &KafkaPosition,
+        pins: &[TopicPin],
+    ) -> Result<PartitionMaps, Fault> {
+        let ShardContext { task, cluster, task_id, clients, state, .. } = self.shard;
+        let mut maps = recorded_maps(&self.found.layout, position);
+        let reused = state.lock().reused_offsets.clone();
+        if cuts(&clients.target, &maps, &reused)?.is_empty() {
+            return Ok(PartitionMaps::new());
+        }
+        std::thread::sleep(CONFIRMATION_DELAY);
+        let cuts = cuts(&clients.target, &maps, &reused)?;
+
+        // A topic may have been replaced since its pin was checked.
+        let shorter: BTreeSet<_> = cuts.keys().map(|at| &maps[at].target_topic).collect();
+        let pinned = pins.iter().filter(|pin| shorter.contains(&pin.name)).collect();
+        if let Some((_, fault)) = replaced_targets(&clients.target, &pinned)?.pop_first() {
+            return Err(fault);
+        }
+
+        let store = MapStore::open(task, cluster, task_id)?;
+        store.load(&mut maps)?;
+        let source = ClusterClient::with(&self.shard.source, &clients.source);
+        let target = ClusterClient::with(&self.shard.target, &clients.target);
+        let clusters = TranslationClusters { from: Some(&source), to: &target };
+        let remaining = remaining_maps(clusters, &maps, &cuts)?;
+        store.save(remaining.iter().map(|(at, partition)| (at, &partition.map)))?;
+        Ok(remaining)
     }
 }
 
