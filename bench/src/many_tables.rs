@@ -240,7 +240,8 @@ impl LargeTask<'_> {
     ) -> Result<(f64, f64)> {
         let topic = if self.has_own_topics() { table_name(table) } else { schema_name(table) };
         let kafka = &self.servers.kafka;
-        let last_stable = || kafka.end_offsets(&topic).map(|ends| ends.STABLE);
+        let last_stable =
+            || kafka.end_offsets(&topic).map(|ends| ends.stable.values().sum::<u64>());
         let before = if kafka.topics()?.contains(&topic) { last_stable()? } else { 0 };
 
         std::thread::scope(|scope| {

@@ -3,6 +3,7 @@
 //! librdkafka keeps writing to a recreated topic without an error, so only the topic ID reveals the
 //! change. A pin is the ID and partition count that the task expects a topic to have.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,8 +42,8 @@ impl TopicIdentityChecker {
         &self.topics
     }
 
-    /// Compares each pinned topic with the current metadata. Returns `true` if one changed in a way
-    /// that `policy` accepts. Call this every few seconds, and before the first commit after any
+    /// Compares each pinned topic with the current metadata. Returns the changes that `policy`
+    /// accepts, by topic. Call this every few seconds, and before the first commit after any
     /// error.
     ///
     /// # Errors
@@ -54,7 +55,7 @@ impl TopicIdentityChecker {
         pins: &[IdentifiedTopic],
         policy: PinPolicy,
         timeout: Duration,
-    ) -> Result<bool, Fault> {
+    ) -> Result<BTreeMap<String, TopicDifference>, Fault> {
         let names: Vec<&str> = pins.iter().map(|pin| pin.name.as_str()).collect();
         // A broker with stale metadata can omit a topic or its newest partitions, so ask again
         // before reporting either.
@@ -71,20 +72,21 @@ impl TopicIdentityChecker {
         )?;
 
         let brokers = self.topics.settings().brokers();
-        let mut changed = false;
+        let mut changes = BTreeMap::new();
         let mut under_replicated = Vec::new();
         for (pin, (_, result)) in pins.iter().zip(results) {
             let current = result?;
-            changed |= compare(pin, current.as_ref(), policy, brokers)?;
+            let difference = compare(pin, current.as_ref(), policy, brokers)?;
+            changes.extend(difference.map(|difference| (pin.name.clone(), difference)));
             under_replicated.extend(
                 current.filter(|current| !current.fully_replicated).map(|current| current.name),
             );
         }
 
-        if !changed {
+        if changes.is_empty() {
             self.check_min_isr(&under_replicated, timeout)?;
         }
-        Ok(changed)
+        Ok(changes)
     }
 
     /// Fails if a topic has fewer in-sync replicas than `min.insync.replicas`. Skips topics whose
@@ -119,20 +121,21 @@ impl TopicIdentityChecker {
     }
 }
 
-/// Returns whether the topic differs from its pin in a way that `policy` accepts. Fails if the
-/// topic is missing, or differs in another way.
+/// Returns how the topic differs from its pin. Fails if the topic is missing, or if `policy` does
+/// not accept the difference.
 fn compare(
     pin: &IdentifiedTopic,
     current: Option<&IdentifiedTopic>,
     policy: PinPolicy,
     brokers: &str,
-) -> Result<bool, Fault> {
+) -> Result<Option<TopicDifference>, Fault> {
     let current =
         current.ok_or_else(|| policy.deleted_error(&pin.name, Some(pin.partitions), brokers))?;
     match TopicDifference::between((pin.id, pin.partitions), (current.id, current.partitions)) {
-        None => Ok(false),
-        Some(difference) if difference.is_accepted(policy) => Ok(true),
-        Some(difference) => Err(difference.fault(&pin.name, policy, brokers)),
+        Some(difference) if !difference.is_accepted(policy) => {
+            Err(difference.fault(&pin.name, policy, brokers))
+        }
+        accepted => Ok(accepted),
     }
 }
 
@@ -153,7 +156,7 @@ mod tests {
     #[test]
     fn changed_or_deleted_topic_is_permanent_error() {
         let pin = topic(TopicId(1, 2), 4);
-        assert_eq!(compare(&pin, Some(&pin), STOP, BROKERS), Ok(false));
+        assert_eq!(compare(&pin, Some(&pin), STOP, BROKERS), Ok(None));
         for current in [None, Some(topic(TopicId(1, 3), 4)), Some(topic(TopicId(1, 2), 5))] {
             let fault = compare(&pin, current.as_ref(), STOP, BROKERS).expect_err("differs");
             assert_eq!(fault.kind, FaultKind::TargetState);
@@ -165,14 +168,17 @@ mod tests {
     fn copy_policy_accepts_added_partitions() {
         let (pin, more, fewer) =
             (topic(TopicId(1, 2), 4), topic(TopicId(1, 2), 5), topic(TopicId(1, 2), 3));
-        assert_eq!(compare(&pin, Some(&more), PinPolicy::Mirrored, BROKERS), Ok(true));
+        assert_eq!(
+            compare(&pin, Some(&more), PinPolicy::Mirrored, BROKERS),
+            Ok(Some(TopicDifference::Grew { from: 4, to: 5 }))
+        );
         assert!(compare(&pin, Some(&fewer), PinPolicy::Mirrored, BROKERS).is_err());
     }
 
     #[test]
     fn compares_partition_count_without_topic_ids() {
         let same = |pin, current| compare(&pin, Some(&current), STOP, BROKERS);
-        assert_eq!(same(topic(TopicId(1, 2), 4), topic(TopicId::UNKNOWN, 4)), Ok(false));
+        assert_eq!(same(topic(TopicId(1, 2), 4), topic(TopicId::UNKNOWN, 4)), Ok(None));
         assert!(same(topic(TopicId::UNKNOWN, 4), topic(TopicId::UNKNOWN, 5)).is_err());
     }
 }

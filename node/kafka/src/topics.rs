@@ -132,8 +132,6 @@ pub struct KafkaAdmin {
     group_client: Mutex<Option<Arc<GroupClient>>>,
     settings: KafkaSettings,
     leader_timeout: Duration,
-    /// Earlier results of [`Self::describe`], by name.
-    known_topics: BTreeMap<String, TopicFacts>,
     /// Until when the brokers throttle the creation of topics and partitions.
     mutations: Throttling,
 }
@@ -151,18 +149,8 @@ impl KafkaAdmin {
             group_client: Mutex::default(),
             settings: settings.clone(),
             leader_timeout: offsets::LEADER_TIMEOUT,
-            known_topics: BTreeMap::new(),
             mutations: Throttling::default(),
         })
-    }
-
-    /// Makes [`Self::describe`] repeat these results for the topics that still have the same ID and
-    /// number of partitions. The brokers take much longer for a topic's configuration than for its
-    /// metadata.
-    #[must_use]
-    pub fn with_known_topics(self, topics: impl IntoIterator<Item = TopicFacts>) -> Self {
-        let known_topics = topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect();
-        Self { known_topics, ..self }
     }
 
     /// Returns the settings of the cluster.
@@ -301,31 +289,10 @@ impl KafkaAdmin {
         names: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<TopicFacts>, Fault> {
-        let mut results = BTreeMap::new();
-        let mut without_facts = Vec::new();
-        for (name, described) in self.descriptions(names, timeout)? {
-            if let Ok(Some(topic)) = &described
-                && let Some(facts) = self.known_facts(topic)
-            {
-                results.insert(name, Ok(Some(facts.clone())));
-            } else {
-                without_facts.push((name, described));
-            }
-        }
-        for (name, details) in self.add_configs(without_facts, timeout)? {
-            results
-                .insert(name, details.and_then(|topic| topic.map(TopicDetails::facts).transpose()));
-        }
-        Ok(names.iter().filter_map(|name| results.remove_entry(*name)).collect())
-    }
-
-    /// Returns the facts that [`Self::with_known_topics`] has stored for a topic, if they still
-    /// apply. Without a topic ID, a recreated topic could not be recognized, so they never apply.
-    fn known_facts(&self, topic: &DescribedTopic) -> Option<&TopicFacts> {
-        self.known_topics.get(&topic.name).filter(|known| {
-            known.id != TopicId::UNKNOWN
-                && (known.id, known.partitions) == (topic.id, count(topic.partitions))
-        })
+        let details = self.inspect(names, timeout)?.into_iter().map(|(name, details)| {
+            (name, details.and_then(|topic| topic.map(TopicDetails::facts).transpose()))
+        });
+        Ok(details.collect())
     }
 
     /// Like [`Self::describe`], but first creates the missing topics in `wanted`, with the
@@ -391,14 +358,7 @@ impl KafkaAdmin {
         names: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<TopicDetails>, Fault> {
-        self.add_configs(self.descriptions(names, timeout)?, timeout)
-    }
-
-    fn add_configs(
-        &self,
-        described: TopicResults<DescribedTopic>,
-        timeout: Duration,
-    ) -> Result<TopicResults<TopicDetails>, Fault> {
+        let described = self.descriptions(names, timeout)?;
         let present: Vec<&str> = described
             .iter()
             .filter(|(_, result)| matches!(result, Ok(Some(_))))

@@ -177,16 +177,23 @@ impl PostgresWriter {
         writer.send(&OutgoingRecord { topic, record })
     }
 
-    /// Registers the topics that are new, so that their pins commit with their first records.
-    fn set_topics(&mut self, topics: &Arc<[TargetTopic]>, sink: &mut Sink) {
-        for TargetTopic { pin, adopted, .. } in topics.iter().skip(self.topics.len()) {
-            sink.add_topic(&SinkTopic { name: pin.name.clone(), compression: None });
+    /// Registers the topics that are new or have grown, so that their pins commit with their next
+    /// records.
+    fn set_topics(&mut self, topics: &Arc<[TargetTopic]>, sink: &mut Sink) -> Result<(), Fault> {
+        let mut grown = Vec::new();
+        for (index, TargetTopic { pin, adopted, .. }) in topics.iter().enumerate() {
+            match self.topics.get(index) {
+                Some(known) if known.pin == *pin => continue,
+                Some(_) => grown.push((pin.name.as_str(), pin.partitions)),
+                None => sink.add_topic(&SinkTopic { name: pin.name.clone(), compression: None }),
+            }
             sink.note_pin(&pin.name, adopted.clone());
             self.context.state.log_ends().lock().add(pin);
             self.progress.set_pin(pin.clone());
             self.watched_pins.set(pin.clone());
         }
         self.topics = Arc::clone(topics);
+        sink.expect_partitions(&grown)
     }
 
     /// Notes a table set, whose marks become part of the next position.
@@ -346,7 +353,7 @@ impl RouteWriter for PostgresWriter {
         writer: &mut TransactionWriter,
     ) -> Result<BatchOutcome, Fault> {
         if let Some(topics) = &batch.topics {
-            self.set_topics(topics, &mut writer.sink);
+            self.set_topics(topics, &mut writer.sink)?;
         }
         if let Some(set) = &batch.set {
             self.set_tables(set, &mut writer.sink);

@@ -7,6 +7,7 @@ mod recover;
 mod rewind;
 mod source;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parts::CdcPipelineBuilder;
@@ -143,6 +144,7 @@ impl RouteStartup for PostgresStartup<'_> {
             settings: self.target.settings.clone(),
             pins: self.target.pins.clone(),
             adopted: self.target.provenance.topics.clone(),
+            grown: BTreeMap::new(),
             owner_check: self.owner_check.clone(),
             startup: Some(self.target.progress.clone()),
             state: self.state.clone(),

@@ -63,6 +63,8 @@ pub(crate) struct OwnedTables {
     pub(crate) idempotence: Idempotence,
     /// The latest LSN that the stream has received.
     pub(crate) stream_lsn: watch::Receiver<Lsn>,
+    /// The partition counts of the topics that have grown.
+    pub(crate) grown_topics: watch::Receiver<BTreeMap<String, u32>>,
 }
 
 /// Owns the selection, the publications and the topics of a running task.
@@ -117,9 +119,10 @@ impl PeriodicPart for TableOwner {
 
 impl TableOwner {
     pub(crate) fn new(owned: OwnedTables, monitor: &Arc<SourceMonitor>, link: TrackerLink) -> Self {
-        let OwnedTables { objects, topics, outlet, claim, idempotence, stream_lsn } = owned;
+        let OwnedTables { objects, topics, outlet, claim, idempotence, stream_lsn, grown_topics } =
+            owned;
         Self {
-            timer: RoundTimer::new(&monitor.context, link.clone(), stream_lsn),
+            timer: RoundTimer::new(&monitor.context, link.clone(), stream_lsn, grown_topics),
             catalog: CatalogMonitor::new(monitor, link.clone()),
             problems: TableProblems::new(monitor),
             monitor: Arc::clone(monitor),
@@ -216,6 +219,7 @@ impl TableOwner {
     /// Plans the tables from a new listing and the newest assignment, and applies the plan.
     async fn update_tables(&mut self, sql: &mut Sql) -> PartResult {
         let assignment = self.timer.take_assignment();
+        self.topics.grown = self.timer.take_grown_topics();
         self.begin_plan(&assignment);
         let checked_until = server::flush_lsn(sql).await?;
         self.objects.read(sql).await?;
@@ -254,7 +258,7 @@ impl TableOwner {
 
             let (set, mut topics) = next?;
             if self.needs_new_producer(&topics) {
-                return Ok(Some(PipelineExit::Restart(RestartReason::SmallerBatches)));
+                return Ok(Some(PipelineExit::Restart(RestartReason::ProducerSettings)));
             }
             let set = TableSet { listed_at, ..with_assignment(set, &assignment) };
             if alignment.is_empty()
@@ -263,11 +267,10 @@ impl TableOwner {
                 return leave_to_startup(fault);
             }
             self.topics.accept(&mut topics);
-            topics
-                .log_lines
-                .into_iter()
-                .for_each(|line| self.monitor.context.telemetry.log.info(line));
             self.send(set.clone());
+            for line in topics.log_lines {
+                self.monitor.context.telemetry.log.info(line);
+            }
 
             if !alignment.is_empty() {
                 self.objects.refresh_and_check(sql).await?;

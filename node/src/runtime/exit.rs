@@ -35,19 +35,18 @@ impl PipelineExit {
 pub(crate) enum RestartReason {
     /// The replication connection has to name another publication.
     NewPublication,
-    /// A new topic does not accept the batches of the producer.
-    SmallerBatches,
     /// The server sends all changes of a table that has joined only on a new connection.
     JoinedTable,
     /// Reading the backlog by SQL has failed.
     FailedCatchUp,
-    /// A target topic has been deleted, created again or given more partitions.
-    TargetTopics,
+    /// A target topic has been deleted, and the producer's open transaction may have written to it.
+    /// A change that stops the task also has this reason, so that the startup reports it.
+    DeletedTopic,
     /// A copy shard that has no producer, because it had no partitions, has got one.
     FirstPartition,
     /// A copy shard has no partitions, and other shards now have some, so it closes its clients.
     NoPartitions,
-    /// A new target topic of a copy needs smaller batches, or another setting of idempotence.
+    /// A new target topic needs smaller batches, or another setting of idempotence.
     ProducerSettings,
     /// A record of a copy does not fit into the producer's queue, or into its topic.
     LargeRecord,
@@ -59,10 +58,9 @@ impl fmt::Display for RestartReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NewPublication => f.write_str("a new publication needs a new connection"),
-            Self::SmallerBatches => f.write_str("a new topic needs a new producer"),
             Self::JoinedTable => f.write_str("a new table needs a new replication connection"),
             Self::FailedCatchUp => f.write_str("the backlog could not be read by SQL"),
-            Self::TargetTopics => f.write_str("a target topic was deleted or has changed"),
+            Self::DeletedTopic => f.write_str("a target topic was deleted or has changed"),
             Self::FirstPartition => f.write_str("the shard's first partition needs a producer"),
             Self::NoPartitions => f.write_str("a shard without partitions needs no producer"),
             Self::ProducerSettings => f.write_str("a new topic needs other producer settings"),

@@ -75,8 +75,8 @@ mod tests {
     #[test]
     fn first_exit_is_kept() {
         let kill = KillSwitch::new();
-        kill.restart(RestartReason::TargetTopics);
+        kill.restart(RestartReason::DeletedTopic);
         kill.trip(Fault::new(FaultKind::Encode, "table", "a consequence"));
-        assert_eq!(kill.exit(), Some(PipelineExit::Restart(RestartReason::TargetTopics)));
+        assert_eq!(kill.exit(), Some(PipelineExit::Restart(RestartReason::DeletedTopic)));
     }
 }

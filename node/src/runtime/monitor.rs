@@ -1,4 +1,4 @@
-//! Monitors the target topics and stops the pipeline if they no longer match what startup verified.
+//! Monitors the target topics, and stops the pipeline if one is no longer the topic that it pinned.
 //!
 //! A pin is the ID and the partition count of a topic, as the shard's position records them.
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tidewire_delivery::log_ends::{LogEnds, StoredEnds};
 use tidewire_delivery::obstacles::ObstacleSide;
 use tidewire_delivery::signals::ComparisonSignal;
-use tidewire_delivery::startup::{PinPolicy, TopicPin};
+use tidewire_delivery::startup::{PinPolicy, TopicDifference, TopicPin};
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_kafka::{IsolationLevel, TopicIdentityChecker, topics};
 use tidewire_proto::position::v1 as pb;
@@ -105,6 +105,8 @@ pub(crate) struct TargetMonitor {
     pub(crate) pins: WatchedPins,
     /// Which topic changes the task tolerates.
     pub(crate) policy: PinPolicy,
+    /// Receives the partition counts of the topics that have grown, until `pins` has those counts.
+    pub(crate) grown: watch::Sender<BTreeMap<String, u32>>,
     /// Receives the polled end offsets, if the route has them polled here.
     pub(crate) log_ends: Option<(SharedLogEnds, JobReporter)>,
     /// When the end offsets were last polled.
@@ -125,9 +127,8 @@ impl BlockingPart for TargetMonitor {
     fn round(&mut self) -> PartResult {
         // A healthy broker describes a few topics quickly, so small tasks use a shorter timeout.
         let timeout = TOPIC_CHECK_TIMEOUT.min(self.pause() * 2);
-        // The target of a copy task is expected to grow with its source.
         let is_copy = self.policy == PinPolicy::Mirrored;
-        let restart = Ok(Some(PipelineExit::Restart(RestartReason::TargetTopics)));
+        let restart = Ok(Some(PipelineExit::Restart(RestartReason::DeletedTopic)));
         let pins = self.pins.identities();
         match self.identity.check(&pins, self.policy, timeout) {
             // Startup decides whether the other tables can continue without a deleted topic.
@@ -137,9 +138,17 @@ impl BlockingPart for TargetMonitor {
             Err(fault) => PipelineExit::if_permanent(fault).map(Some).inspect_err(|fault| {
                 self.telemetry.set_obstacle(ObstacleSide::Target, Some(fault.clone()))
             }),
-            // A topic has changed in a way that the policy accepts. Restart to pin its new state.
-            Ok(true) if !is_copy => restart,
-            Ok(_) => {
+            Ok(changes) => {
+                let mut grown = BTreeMap::new();
+                for (topic, difference) in changes {
+                    match difference {
+                        TopicDifference::Grew { to, .. } => drop(grown.insert(topic, to)),
+                        _ => return restart,
+                    }
+                }
+                if !grown.is_empty() {
+                    self.grown.send_replace(grown);
+                }
                 self.telemetry.set_obstacle(ObstacleSide::Target, None);
                 self.poll_offsets(&pins);
                 Ok(None)

@@ -137,7 +137,7 @@ mod tests {
     use crate::task_log::TaskLog;
 
     static JOB: PeriodicJob = PeriodicJob::new("topic_check", "topics are not checked");
-    const RESTART: PipelineExit = PipelineExit::Restart(RestartReason::TargetTopics);
+    const RESTART: PipelineExit = PipelineExit::Restart(RestartReason::DeletedTopic);
 
     /// A part whose rounds have these results, from the last to the first. It then hangs.
     struct Scripted(Vec<PartResult>);

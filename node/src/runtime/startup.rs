@@ -81,29 +81,22 @@ impl StartupProgress {
         }
     }
 
-    /// Shows how many topics have been created. Fails once the startup has been abandoned, so that
-    /// a blocking call creates no further topics.
-    pub(crate) fn show_created_topics(&self, created: usize, total: usize) -> Result<(), Fault> {
-        if self.ended.is_cancelled() {
-            return Err(Fault::new(FaultKind::TargetBusy, "startup", "was stopped"));
-        }
-        self.show(format!("creating topics: {created} of {total}"));
-        Ok(())
-    }
-
-    /// Like [`Self::show_created_topics`], but names the quota if `target` waits for it.
+    /// Shows how many topics have been created, and the quota if `target` waits for it. Fails once
+    /// the startup has been abandoned, so that a blocking call creates no further topics.
     pub(crate) fn show_topic_changes(
         &self,
         target: &KafkaAdmin,
         done: usize,
         total: usize,
     ) -> Result<(), Fault> {
-        if target.mutation_quota().is_none() || self.ended.is_cancelled() {
-            return self.show_created_topics(done, total);
+        if self.ended.is_cancelled() {
+            return Err(Fault::new(FaultKind::TargetBusy, "startup", "was stopped"));
         }
-        self.show(format!(
-            "creating topics: {done} of {total}, waiting for the quota controller_mutation_rate"
-        ));
+        let step = format!("creating topics: {done} of {total}");
+        self.show(match target.mutation_quota() {
+            Some(_) => format!("{step}, waiting for the quota controller_mutation_rate"),
+            None => step,
+        });
         Ok(())
     }
 }

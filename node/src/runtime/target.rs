@@ -446,6 +446,7 @@ impl TargetSide {
             identity: client,
             pins: WatchedPins::new(pins),
             policy,
+            grown: tokio::sync::watch::Sender::default(),
             log_ends: self
                 .log_ends
                 .clone()

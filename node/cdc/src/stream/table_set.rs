@@ -98,8 +98,8 @@ pub struct TableSet {
 
     /// The rule of each table, and the names of the topics.
     pub rules: TaskTables,
-    /// The topics, in the order of [`TaskTables::topics`]. A later set of the same pipeline only
-    /// appends to them.
+    /// The topics, in the order of [`TaskTables::topics`]. In a later set of the same pipeline,
+    /// each topic keeps its index.
     pub topics: Arc<[TargetTopic]>,
     /// The published tables that have a rule and a topic, sorted by OID.
     pub tables: Arc<[TaskTable]>,

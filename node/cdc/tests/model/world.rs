@@ -142,7 +142,7 @@ impl World {
             name: table,
             oid: TableOid(2),
             named: true,
-is_essential: true,
+            is_essential: true,
             columns: None,
             row_filter: None,
         };

@@ -24,8 +24,8 @@ use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
 
 use crate::reader::RecordReader;
 use crate::stream::{
-    Cell, ColumnSpec, Stream, decode_all, described, facts, name, options, primary_key, published, rules, set_of,
-    text, with_truncate,
+    Cell, ColumnSpec, Stream, decode_all, described, facts, name, options, primary_key, published,
+    rules, set_of, text, with_truncate,
 };
 
 const OID: TableOid = TableOid(16_385);

@@ -29,7 +29,7 @@ fn plan() -> PublicationPlan {
         name: TableName { schema: "public".into(), table: name.into() },
         oid: TableOid(oid),
         named: true,
-is_essential: true,
+        is_essential: true,
         columns: None,
         row_filter: None,
     };

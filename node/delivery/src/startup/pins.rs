@@ -84,6 +84,12 @@ impl TopicDifference {
         )
     }
 
+    /// Describes a change that is tolerated, for the task's log.
+    #[must_use]
+    pub fn log_line(self, topic: &str) -> String {
+        format!("topic {topic} {self}; delivery continues to the changed topic")
+    }
+
     /// Builds the error for a change that is not tolerated.
     #[must_use]
     pub fn fault(self, topic: &str, policy: PinPolicy, brokers: &str) -> Fault {
@@ -232,9 +238,7 @@ pub fn accepted_changes(
             && let Some(difference) = pin.difference((topic.id, topic.partitions))
             && difference.is_accepted(policy)
         {
-            changes.push(format!(
-                "topic {name} {difference}; delivery continues to the changed topic"
-            ));
+            changes.push(difference.log_line(name));
         }
     }
     changes

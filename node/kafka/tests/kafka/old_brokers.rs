@@ -113,7 +113,7 @@ fn kafka_0_10_receives_rows_in_order_without_idempotence() {
 
     let stored = produce_across_restart(&mut kafka, &settings, Idempotence::Off);
     let stop = PinPolicy::Keyed(TopicChange::Stop);
-    assert_eq!(identity.check(&pins, stop, REQUEST_TIMEOUT), Ok(false));
+    assert_eq!(identity.check(&pins, stop, REQUEST_TIMEOUT).map(|changes| changes.len()), Ok(0));
     for (partition, mut values) in (0..2).zip(stored) {
         // A request whose response was lost is retried, which creates duplicates.
         values.dedup();

@@ -51,7 +51,7 @@ fn a_topic_that_is_deleted_recreated_or_grown_is_noticed() {
     let identity = TopicIdentityChecker::new(&settings(kafka)).expect("identity");
     let pins = pins(&settings(kafka), &[&topic, &steady]);
     let stop = PinPolicy::Keyed(TopicChange::Stop);
-    assert_eq!(identity.check(&pins, stop, REQUEST_TIMEOUT), Ok(false));
+    assert_eq!(identity.check(&pins, stop, REQUEST_TIMEOUT).map(|changes| changes.len()), Ok(0));
 
     kafka.set_partitions(&topic, 3).expect("grow");
     let expect_permanent_error = |what: &str| {
@@ -63,14 +63,14 @@ fn a_topic_that_is_deleted_recreated_or_grown_is_noticed() {
     };
     expect_permanent_error("3 partitions");
     let growth = PinPolicy::Keyed(TopicChange::AcceptGrowth);
-    assert_eq!(identity.check(&pins, growth, REQUEST_TIMEOUT), Ok(true));
+    assert_eq!(identity.check(&pins, growth, REQUEST_TIMEOUT).map(|changes| changes.len()), Ok(1));
     kafka.delete_topic(&topic).expect("delete");
     expect_permanent_error("does not exist any more");
     kafka.create_topic(&topic, 2, &[]).expect("again");
     expect_permanent_error("deleted and recreated");
     assert!(identity.check(&pins, growth, REQUEST_TIMEOUT).is_err());
     let any = PinPolicy::Keyed(TopicChange::Accept);
-    assert_eq!(identity.check(&pins, any, REQUEST_TIMEOUT), Ok(true));
+    assert_eq!(identity.check(&pins, any, REQUEST_TIMEOUT).map(|changes| changes.len()), Ok(1));
 }
 
 #[test]

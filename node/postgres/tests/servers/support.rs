@@ -110,7 +110,7 @@ pub(crate) fn plan(tables: &[TableName], truncate: bool) -> PublicationPlan {
         name: name.clone(),
         oid: TableOid::INVALID,
         named: true,
-is_essential: true,
+        is_essential: true,
         columns: None,
         row_filter: None,
     };

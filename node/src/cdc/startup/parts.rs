@@ -156,6 +156,7 @@ impl CdcPipelineBuilder<'_> {
                 claim: start.claim.position.clone(),
                 idempotence: target.idempotence,
                 stream_lsn: stream_lsn_rx,
+                grown_topics: target_monitor.grown.subscribe(),
             },
             target_monitor,
             pool,

@@ -86,7 +86,8 @@ impl TopicRequest {
 
         let create = |names: &[&str], wanted: &[&str]| {
             let create_for = |limits: &Limits| {
-                let progress = &|created, total| self.progress.show_created_topics(created, total);
+                let progress =
+                    &|created, total| self.progress.show_topic_changes(topics, created, total);
                 topics.describe_or_create(
                     names,
                     wanted,

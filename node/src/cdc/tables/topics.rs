@@ -44,6 +44,8 @@ pub(crate) struct TopicResolver {
     pub(crate) pins: Vec<TopicPin>,
     /// The end offsets of those that existed before the task needed them.
     pub(crate) adopted: BTreeMap<String, WrittenTopic>,
+    /// The partition counts of those that have grown while the pipeline runs.
+    pub(crate) grown: BTreeMap<String, u32>,
     /// Checks that new topics have no owner in another cluster. `None` if the task may share topics
     /// with such tasks.
     pub(crate) owner_check: Option<OwnerCheck>,
@@ -104,7 +106,8 @@ impl TopicResolver {
         let refusal = size_limits::raise(task, &self.settings, &mut described).await?;
         let mut log_lines = Vec::from_iter(refusal);
         log_lines.extend(accepted_changes(&self.pins, &described, policy(task)));
-        let pins = check_pins(&self.pins, &described, policy(task), self.settings.brokers())?;
+        let mut pins = check_pins(&self.pins, &described, policy(task), self.settings.brokers())?;
+        log_lines.extend(self.add_partitions(&mut pins));
         let in_use = self.in_use(objects, &rules, &described, &pins)?;
         let compactable = Arc::new(compactable);
         Ok(ResolvedTopics { rules, in_use, described, missing, compactable, log_lines, pins })
@@ -113,6 +116,18 @@ impl TopicResolver {
     /// Continues from topics that a pipeline is going to use.
     pub(crate) fn accept(&mut self, topics: &mut ResolvedTopics) {
         self.pins = std::mem::take(&mut topics.pins);
+    }
+
+    /// Raises `pins` to the counts in [`Self::grown`]. Returns task log lines about that.
+    fn add_partitions(&self, pins: &mut [TopicPin]) -> Vec<String> {
+        let mut log_lines = Vec::new();
+        for pin in pins {
+            if let Some(&to) = self.grown.get(&pin.name).filter(|count| **count > pin.partitions) {
+                let from = std::mem::replace(&mut pin.partitions, to);
+                log_lines.push(TopicDifference::Grew { from, to }.log_line(&pin.name));
+            }
+        }
+        log_lines
     }
 
     fn pin(&self, topic: &str) -> Option<&TopicPin> {
@@ -281,7 +296,7 @@ impl TopicResolver {
         lost
     }
 
-    /// Returns the topics of the earlier table set, followed by the further ones of `rules`.
+    /// Returns the topics of the earlier table set with their `pins`, followed by the further ones of `rules`.
     fn in_use(
         &self,
         objects: &SourceObjects,
@@ -290,9 +305,14 @@ impl TopicResolver {
         pins: &[TopicPin],
     ) -> Result<Arc<[TargetTopic]>, Fault> {
         let earlier = &objects.earlier.topics;
-        if rules.topics().len() == earlier.len() {
+        let is_current = |topic: &TargetTopic| find_pin(pins, &topic.pin.name) == Some(&topic.pin);
+        if rules.topics().len() == earlier.len() && earlier.iter().all(is_current) {
             return Ok(Arc::clone(earlier));
         }
+        let kept = earlier.iter().map(|topic| {
+            let pin = find_pin(pins, &topic.pin.name).unwrap_or(&topic.pin).clone();
+            Ok(TargetTopic { pin, ..topic.clone() })
+        });
 
         let described = described.iter().flat_map(|(_, facts)| facts);
         let described: BTreeMap<_, _> = described.map(|facts| (&facts.name, facts)).collect();
@@ -303,7 +323,7 @@ impl TopicResolver {
             let limits = limits_of(objects.task(), facts);
             Ok(TargetTopic { pin: pin.clone(), limits, adopted: self.adopted.get(name).cloned() })
         });
-        earlier.iter().cloned().map(Ok).chain(new).collect()
+        kept.chain(new).collect()
     }
 }
 

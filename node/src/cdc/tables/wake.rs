@@ -1,5 +1,6 @@
 //! Decides when the owner of the tables runs its next round, and how much that round does.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub(super) enum RoundKind {
     Observation,
     /// The interval has passed. The round may skip what no DDL has changed.
     Periodic,
-    /// A stage, the user or a new table needs a new set.
+    /// A stage, the user, a new table or a new partition needs a new set.
     Needed,
 }
 
@@ -42,6 +43,7 @@ pub(super) struct RoundTimer {
     updates: watch::Receiver<Arc<ShardAssignment>>,
     link: TrackerLink,
     stream_lsn: watch::Receiver<Lsn>,
+    grown_topics: watch::Receiver<BTreeMap<String, u32>>,
     /// The kind of the round that is due.
     kind: RoundKind,
     /// The kind of the round at `poll_at`.
@@ -58,12 +60,14 @@ impl RoundTimer {
         context: &ShardContext,
         link: TrackerLink,
         stream_lsn: watch::Receiver<Lsn>,
+        grown_topics: watch::Receiver<BTreeMap<String, u32>>,
     ) -> Self {
         let now = Instant::now();
         Self {
             updates: context.updates.clone(),
             link,
             stream_lsn,
+            grown_topics,
             kind: RoundKind::Needed,
             poll_kind: RoundKind::Needed,
             begun_at: now,
@@ -75,7 +79,7 @@ impl RoundTimer {
 
     /// Waits until a round is due. `sql` is the owner's connection, if it has one.
     pub(super) async fn wait(&mut self, sql: Option<&Sql>, outlet: &mut TableSetOutlet) {
-        let Self { updates, link, stream_lsn, .. } = self;
+        let Self { updates, link, stream_lsn, grown_topics, .. } = self;
         let unobserved = async {
             sleep(PROBE_INTERVAL).await;
             link.wait_until(|view| !view.has_observation && !view.in_force.are_all_observed())
@@ -86,6 +90,7 @@ impl RoundTimer {
             biased;
             () = outlet.wait_for_need() => RoundKind::Needed,
             Ok(()) = updates.changed() => RoundKind::Needed,
+            Ok(()) = grown_topics.changed() => RoundKind::Needed,
             () = sleep_until(self.poll_at) => self.poll_kind,
             () = unobserved => RoundKind::Observation,
             () = probe.wait(self.probe_at) => RoundKind::Needed,
@@ -116,6 +121,11 @@ impl RoundTimer {
     pub(super) async fn note_listing(&mut self, sql: &Sql) -> Result<(), Fault> {
         self.newest_relation = newest_relation(sql).await?;
         Ok(())
+    }
+
+    /// Returns the partition counts of the topics that have last been seen to grow.
+    pub(super) fn take_grown_topics(&mut self) -> BTreeMap<String, u32> {
+        self.grown_topics.borrow_and_update().clone()
     }
 
     /// Returns the shard's newest assignment.

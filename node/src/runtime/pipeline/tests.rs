@@ -72,9 +72,9 @@ fn writer_ends_before_the_close_step_and_that_before_the_source() {
         pipeline.spawn_repeating("source", &Arbiter::current(), source);
         pipeline.close = Box::pin(async move { events.send("close").expect("listens") });
 
-        pipeline.kill.restart(RestartReason::TargetTopics);
+        pipeline.kill.restart(RestartReason::DeletedTopic);
         pipeline.join().await
     });
-    assert_eq!(exit, PipelineExit::Restart(RestartReason::TargetTopics));
+    assert_eq!(exit, PipelineExit::Restart(RestartReason::DeletedTopic));
     assert_eq!(Vec::from_iter(recorded.try_iter()), ["writer", "close", "source"]);
 }

@@ -30,7 +30,8 @@ fn wait_until_equal(task: &mut CdcTask, table: &str) {
 
 fn ids_of(task: &CdcTask, table: &str) -> Vec<i64> {
     let records = task.kafka.records(&format!("{}.{table}", task.name));
-    let mut ids: Vec<_> = records.iter().filter_map(|it| it.json()["after"]["id"].as_i64()).collect();
+    let mut ids: Vec<_> =
+        records.iter().filter_map(|it| it.json()["after"]["id"].as_i64()).collect();
     ids.sort_unstable();
     ids
 }
@@ -75,13 +76,17 @@ fn new_table_does_not_wait_for_the_next_poll() {
     let task = CdcTask::named("prompt-join").cluster(TestCluster::with_flag("objects_poll=1h"));
     let mut task = start(task, "prompt-join", "", "");
     for table in ["u", "v"] {
-        task.sql(&format!("CREATE TABLE {table} (id int PRIMARY KEY); INSERT INTO {table} VALUES (1)"));
+        task.sql(&format!(
+            "CREATE TABLE {table} (id int PRIMARY KEY); INSERT INTO {table} VALUES (1)"
+        ));
         wait_for_table(&task, table, |table| table["state"] == "streaming");
         until("the row arrives", || ids_of(&task, table) == [1]);
     }
 }
 
-#[test(guarantee = "A listed table that is swapped with its rebuilt copy continues, and is repaired")]
+#[test(
+    guarantee = "A listed table that is swapped with its rebuilt copy continues, and is repaired"
+)]
 fn listed_table_is_swapped_with_its_copy() {
     let mut task = start(CdcTask::named("swapped"), "swapped", SECOND_TABLE, LISTED);
     let walsender = task.walsender();
@@ -122,7 +127,9 @@ fn listed_table_is_dropped_and_created_again() {
     assert_has_not_restarted(&mut task, walsender);
 }
 
-#[test(guarantee = "A listed table that no repair could restore stops the task when it is replaced")]
+#[test(
+    guarantee = "A listed table that no repair could restore stops the task when it is replaced"
+)]
 fn replaced_table_without_a_key_stops_the_task() {
     let keyless = "CREATE TABLE u (id int); ALTER TABLE u REPLICA IDENTITY FULL";
     let mut task = start(CdcTask::named("essential"), "essential", keyless, LISTED);
@@ -161,7 +168,9 @@ fn owner_is_killed_between_each_two_steps_of_a_join_a_rename_and_a_departure() -
     for (number, points) in steps.into_iter().enumerate() {
         let old = format!("a{number}");
         kill_at(&mut task, points, |task| {
-            task.sql(&format!("CREATE TABLE {old} (id int PRIMARY KEY); INSERT INTO {old} VALUES (1)"));
+            task.sql(&format!(
+                "CREATE TABLE {old} (id int PRIMARY KEY); INSERT INTO {old} VALUES (1)"
+            ));
         })?;
         wait_until_equal(&mut task, &old);
         task.sql(&format!("INSERT INTO {old} VALUES (2)"));
@@ -197,12 +206,16 @@ fn new_table_every_second_under_load_with_kills() -> Result<()> {
         // The newest tables get the writes, some of them before they exist.
         let table = id / 50 + id % 5 - 2;
         write(&format!("INSERT INTO t VALUES ({id})"));
-        write(&format!("INSERT INTO n{table} VALUES ({id}); DELETE FROM n{table} WHERE id = {id} - 15"));
+        write(&format!(
+            "INSERT INTO n{table} VALUES ({id}); DELETE FROM n{table} WHERE id = {id} - 15"
+        ));
     };
 
     while_writing(load, || {
         for table in 1..=TABLES {
-            task.sql(&format!("CREATE TABLE n{table} (id int PRIMARY KEY); INSERT INTO n{table} VALUES (0)"));
+            task.sql(&format!(
+                "CREATE TABLE n{table} (id int PRIMARY KEY); INSERT INTO n{table} VALUES (0)"
+            ));
             thread::sleep(Duration::from_secs(1));
             if table % TABLES_PER_KILL == 0 {
                 assert_eq!(restarts(&task.status()), 0, "{}", task.run("logs"));

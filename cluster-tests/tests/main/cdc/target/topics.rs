@@ -28,10 +28,12 @@ fn added_partitions_fail_task_before_keys_move() {
     deliver(&mut task, 10..=60);
     assert_eq!(has_records([1, 2]), [true; 2]);
     // Further growth is now accepted automatically.
+    let walsender = task.walsender();
     kafka().set_partitions("grown", 5).unwrap();
     task.wait_for_log(&["topic grown has 5 partitions, but the task began with 3"]);
     deliver(&mut task, 61..=200);
     assert_eq!(has_records([3, 4]), [true; 2]);
+    assert_eq!(task.walsender(), walsender, "the stream must continue");
     assert_eq!(task.status()["error"], Value::Null);
     assert_mentions(&task.run("history"), &["onTopicChange"]);
 }

@@ -138,7 +138,14 @@ fn column_pushdown_requires_include_list_covering_identity() {
 }
 
 fn planned(table: &str, oid: u32, named: bool) -> PublishTable {
-    PublishTable { name: name(table), oid: TableOid(oid), named, is_essential: named, columns: None, row_filter: None }
+    PublishTable {
+        name: name(table),
+        oid: TableOid(oid),
+        named,
+        is_essential: named,
+        columns: None,
+        row_filter: None,
+    }
 }
 
 fn plan(tables: &[PublishTable]) -> PublicationPlan {

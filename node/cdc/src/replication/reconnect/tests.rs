@@ -93,7 +93,7 @@ impl Fixture {
             name: table(),
             oid: TableOid(2),
             named: true,
-is_essential: true,
+            is_essential: true,
             columns: None,
             row_filter: None,
         };
@@ -456,7 +456,7 @@ fn table_missing_from_unmanaged_publication_may_be_renamed() {
         name: table(),
         oid: TableOid(2),
         named: true,
-is_essential: true,
+        is_essential: true,
         columns: None,
         row_filter: None,
     };

@@ -19,7 +19,7 @@ fn dropped_table_batch(
     rules[0].operations.truncate = true;
     let mut options = DecoderOptions::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
     set_of(&mut options).tables =
- keys_at_start.into_iter().map(|keys| published(OID, "orders", keys)).collect();
+        keys_at_start.into_iter().map(|keys| published(OID, "orders", keys)).collect();
     let mut decoder = ChangeDecoder::new(options);
     decoder.provide(OID, None);
     decode_all(&mut decoder, &stream.bytes).remove(0)
