@@ -1,8 +1,8 @@
 //! The last known tables of PostgreSQL tasks that are paused, failed or terminated.
 //!
 //! They are only for display, so they stay out of the Raft log and of the core's observations. The
-//! leader keeps those of an owner's final report, which needs no reachable target. If it has no such
-//! report, as after an election, it has a node read the task's position when a client asks.
+//! leader keeps those of an owner's final report, which needs no reachable target. If it has no
+//! such report, as after an election, it has a node read the task's position when a client asks.
 
 use std::time::Duration;
 

@@ -156,10 +156,8 @@ impl BlockedTopics {
         self.active.iter().chain(&self.retrying)
     }
 
-    /// Marks the partitions whose log does not continue from `position`. Returns whether any is
-    /// new.
-    pub fn mark_diverged(&self, position: &mut KafkaPosition) -> bool {
-        let mut is_new = false;
+    /// Marks the partitions whose log does not continue from `position`.
+    pub fn mark_diverged(&self, position: &mut KafkaPosition) {
         for block in &self.active {
             let Some(topic) = position.topics.get_mut(&block.topic) else { continue };
             let partitions = match (block.fault.kind, block.partition) {
@@ -175,11 +173,8 @@ impl BlockedTopics {
                 }
                 _ => Vec::new(),
             };
-            for partition in partitions {
-                is_new |= topic.diverged.insert(partition);
-            }
+            topic.diverged.extend(partitions);
         }
-        is_new
     }
 }
 
@@ -329,7 +324,7 @@ mod tests {
         assert_eq!(crate::source_faults(&layout(), &position, &facts), []);
         confine(blocks, SourceHistory, "topic a, partition 1");
         confine(blocks, TargetDenied, "topic dr.a");
-        assert!(blocks.mark_diverged(&mut position) && !blocks.mark_diverged(&mut position));
+        blocks.mark_diverged(&mut position);
         let faults = crate::source_faults(&layout(), &position, &facts);
         assert_eq!(
             faults.iter().map(|it| &it.object).collect::<Vec<_>>(),

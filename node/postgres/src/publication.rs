@@ -411,6 +411,7 @@ mod tests {
             name: self::name(name),
             oid: TableOid(7),
             named: true,
+            is_essential: true,
             columns: None,
             row_filter: None,
         };
@@ -443,6 +444,7 @@ mod tests {
             name: name("c"),
             oid: TableOid(9),
             named: false,
+            is_essential: false,
             columns: None,
             row_filter: None,
         };

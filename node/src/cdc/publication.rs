@@ -57,7 +57,7 @@ pub(crate) struct SourceObjects {
     pub(crate) earlier: Arc<TableSet>,
 
     pub(crate) listing: TableListing,
-    /// The unique keys of the task's tables, by OID. Those of a published table are read once.
+    /// The unique keys of the task's tables, by OID. See [`Self::forget_needed_keys`].
     keys: HashMap<TableOid, TableKeys>,
     /// The tables that cannot be published now.
     deferred: Vec<UnpublishedTable>,
@@ -127,7 +127,7 @@ impl SourceObjects {
         }
         self.listing = listing;
         self.publications.read(sql).await?;
-        self.keys.retain(|oid, _| self.earlier.names.contains_key(oid));
+        self.forget_needed_keys();
         self.load_keys(sql).await?;
         self.deferred.clear();
         self.make_plan(sql).await
@@ -296,6 +296,18 @@ impl SourceObjects {
     pub(crate) async fn refresh_and_check(&mut self, sql: &Sql) -> Result<(), Fault> {
         self.refresh(sql).await?;
         self.check(sql).await
+    }
+
+    /// Forgets the keys on which the settings of a topic may depend: those of the tables that may
+    /// get another topic, or that may have got their first key. The others are not read again.
+    fn forget_needed_keys(&mut self) {
+        let has_same_document = self.rules.is_some();
+        let mut known = std::mem::take(&mut self.keys);
+        let staying = self.listing.tables.iter().filter(|table| {
+            has_same_document && self.earlier.names.get(&table.oid) == Some(&table.name)
+        });
+        let kept = staying.filter_map(|table| known.remove_entry(&table.oid));
+        self.keys = kept.filter(|(_, keys)| !keys.unique.is_empty()).collect();
     }
 
     /// Reads the keys of the selected tables that have none in `keys`.

@@ -216,7 +216,7 @@ impl RouteStartup for PostgresStartup<'_> {
         resolver.settings = target.settings.clone();
         resolver.startup = None;
         let found = found::read(task, &target.settings, &start.claim.position).await?;
-        let stream = source.stream(&start, &topics, assignment).await?;
+        let stream = Box::pin(source.stream(&start, &topics, assignment)).await?;
         let from = start.params.from;
         let incarnation = start.claim.position.incarnation;
         let context = ShardContext {
@@ -226,15 +226,14 @@ impl RouteStartup for PostgresStartup<'_> {
             size_limit: target.size_limit.clone(),
             updates,
         };
-        let parts = CdcPipelineBuilder {
+        let builder = CdcPipelineBuilder {
             task,
             set: Arc::clone(&stream.objects.earlier),
             start,
             context,
             other_tasks,
-        }
-        .build(target, stream, resolver, found, lease)
-        .await?;
+        };
+        let parts = Box::pin(builder.build(target, stream, resolver, found, lease)).await?;
         let suffix = match incarnation {
             0 => String::new(),
             times => format!(", incarnation {times} of the source after a rewind"),

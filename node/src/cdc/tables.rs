@@ -103,12 +103,15 @@ impl PeriodicPart for TableOwner {
             Err(fault) => return Ok(Some(PipelineExit::Failed(fault))),
         };
         let kind = self.timer.begin_round(is_awaited);
+        let version = self.objects.earlier.version;
         let result = Box::pin(self.connect_and_run(kind)).await;
         self.timer.end_round(kind, result.is_ok());
 
+        let lacks_set = self.objects.earlier.version == version
+            && (is_awaited || self.may_deliver_hidden_data());
         match result {
-            // The stream cannot continue without the round, so the shard reports the error.
-            Err(fault) if is_awaited || fault.kind == FaultKind::Fenced => {
+            // The stream must not continue without a new set, so the shard reports the error.
+            Err(fault) if lacks_set || fault.kind == FaultKind::Fenced => {
                 Ok(Some(PipelineExit::Failed(fault)))
             }
             Err(fault) => PipelineExit::if_permanent(fault).map(Some),
@@ -136,6 +139,14 @@ impl TableOwner {
             settled_inputs: None,
             waking: None,
         }
+    }
+
+    /// Whether the last set lacks a revision of the document, or a restriction of a table.
+    fn may_deliver_hidden_data(&self) -> bool {
+        let set = &self.objects.earlier;
+        let changes = &self.objects.listing.restrictions.changes;
+        self.timer.newest_revision() != set.revision
+            || (!changes.is_empty() && *changes != set.restriction_changes)
     }
 
     async fn connect_and_run(&mut self, kind: RoundKind) -> PartResult {
@@ -228,15 +239,16 @@ impl TableOwner {
         }
         self.objects.check(sql).await?;
         self.objects.publications.checked_until = checked_until;
-        if self.objects.publications.lacks_publication {
-            return Ok(Some(PipelineExit::Restart(RestartReason::NewPublication)));
-        }
 
         loop {
             let alignment = match self.objects.plan_alignment(sql).await {
                 Ok(alignment) => alignment,
                 Err(fault) => return leave_to_startup(fault),
             };
+            if alignment.creates_publication() {
+                return Ok(Some(PipelineExit::Restart(RestartReason::NewPublication)));
+            }
+
             // The topics and the set come first, because the stream waits for them from the first
             // change of a new table on. Their error does not keep the table from being published,
             // so that the WAL retains its changes.

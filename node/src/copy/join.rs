@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use tidewire_copy::{CopyLayout, ReadPartitions, has_new_partitions};
+use tidewire_copy::{CopyLayout, ReadPartitions, check_same_cluster, has_new_partitions};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::{PinPolicy, PositionEntry, SourceVerdict, TopicPin, check_pins};
 use tidewire_kafka::Idempotence;
@@ -24,6 +24,7 @@ use super::prepare::{
 };
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
+use crate::runtime::kill::KillSwitch;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
 use crate::runtime::telemetry::ShardTelemetry;
 
@@ -72,6 +73,7 @@ pub(super) struct PartitionJoiner {
     is_joining: JoinFlag,
     /// Whether the task log says that the current join waits for a quota.
     has_logged_quota: bool,
+    kill: KillSwitch,
     telemetry: ShardTelemetry,
 }
 
@@ -84,6 +86,7 @@ impl PartitionJoiner {
         opened: &OpenedPartitions,
         target: &TargetSide,
         is_joining: JoinFlag,
+        kill: &KillSwitch,
         telemetry: &ShardTelemetry,
     ) -> (Self, Receiver<PartitionChange>) {
         let (changes, receiver) = sync_channel(1);
@@ -99,6 +102,7 @@ impl PartitionJoiner {
             changes,
             is_joining,
             has_logged_quota: false,
+            kill: kill.clone(),
             telemetry: telemetry.clone(),
         };
         joiner.note_partitions(opened);
@@ -114,16 +118,30 @@ impl PartitionJoiner {
     /// permanent error blocks its topic or partition. It is returned only if that does not avoid
     /// it, or if the pipeline has to stop reading a partition.
     pub(super) fn join(&mut self) -> PartResult {
-        let listed = self.shard.clients.source.list(REQUEST_TIMEOUT)?.described();
+        let source = &self.shard.clients.source;
+        let listed = source.list(REQUEST_TIMEOUT)?;
+        if check_same_cluster(self.layout.cluster(), source.cluster_id().as_ref()).is_err() {
+            return Ok(Some(PipelineExit::Restart(RestartReason::OtherSourceCluster)));
+        }
+        let listed = listed.with_all(|topic| self.layout.find(topic).is_some())?;
         let all = self.layout.refreshed(&listed)?;
+        // If the topic was deleted, the next check of its identity reports that.
+        if let Some(topic) = self.read.keys().find(|topic| all.find(topic).is_none()) {
+            let message = "is unknown to one of the brokers";
+            return Err(Fault::new(
+                FaultKind::SourceBusy,
+                format!("source topic {topic}"),
+                message,
+            ));
+        }
         if all.needs_no_pipeline(&self.position) {
             return Ok(Some(PipelineExit::Restart(RestartReason::NoPartitions)));
         }
 
         let joining = all.clone().beyond(self.read.clone());
         let state = self.shard.state.clone();
-        let mut found = Findings::default();
-        found.layout = state.lock().blocks.leave_out(joining.clone());
+        let layout = state.lock().blocks.leave_out(joining.clone());
+        let mut found = Findings { layout, ..Findings::default() };
         if found.layout.partitions().next().is_some() {
             self.is_joining.set(true);
             self.telemetry.status.update(|report| report.caught_up = false);
@@ -155,7 +173,9 @@ impl PartitionJoiner {
 
         // Waiting for the quota would hold up the monitor, so a later round continues instead.
         let target = &shard.clients.target;
-        let unless_throttled = |_, _| target.mutation_quota().map_or(Ok(()), Err);
+        let kill = self.kill.clone();
+        let check_running = || if kill.is_tripped() { Err(pipeline_stopped()) } else { Ok(()) };
+        let unless_throttled = |_, _| target.mutation_quota().map_or_else(check_running, Err);
         let described = steps.ensure_targets(Some(&self.position), &self.pins, &unless_throttled);
         let described = described.inspect_err(|fault| self.log_quota(fault))?;
         let pins = check_pins(&self.pins, &described, PinPolicy::Mirrored, shard.target.brokers())?;
@@ -172,6 +192,8 @@ impl PartitionJoiner {
             fault_point::reach("after_join_record");
         }
 
+        // The remaining steps change the state that the next pipeline shares.
+        check_running()?;
         let starts = match steps.verify(&self.position, &self.pins)? {
             SourceVerdict::Stream(starts) => starts,
             SourceVerdict::Stop(fault) => return Err(fault),
@@ -221,8 +243,11 @@ impl PartitionJoiner {
     /// Sends a step to the pipeline, and waits until it is complete.
     fn send(&self, step: JoinStep) -> Result<(), Fault> {
         let (done, completion) = sync_channel(1);
-        let stopped = || Fault::new(FaultKind::Coordination, "the pipeline", "has stopped");
-        self.changes.send(PartitionChange { step, done }).map_err(|_| stopped())?;
-        completion.recv().map_err(|_| stopped())
+        self.changes.send(PartitionChange { step, done }).map_err(|_| pipeline_stopped())?;
+        completion.recv().map_err(|_| pipeline_stopped())
     }
+}
+
+fn pipeline_stopped() -> Fault {
+    Fault::new(FaultKind::Coordination, "the pipeline", "has stopped")
 }

@@ -132,8 +132,12 @@ impl SourceTopicsMonitor {
 
         self.retry_blocks();
         let is_due = self.timers.is_retry_pending || self.joiner.is_unfinished();
-        if !is_due && !self.has_source_changed()? {
-            return Ok(None);
+        if !is_due {
+            if !self.has_source_changed()? {
+                return Ok(None);
+            }
+            // The baseline for removed settings is lost if another shard becomes the first one.
+            self.metadata_syncs.synchronize(&self.joiner.layout);
         }
         let exit = self.joiner.join()?;
         if std::mem::take(&mut self.timers.is_retry_pending) {

@@ -46,6 +46,8 @@ pub(crate) enum RestartReason {
     FirstPartition,
     /// A copy shard has no partitions, and other shards now have some, so it closes its clients.
     NoPartitions,
+    /// The address of a copy's source now belongs to another cluster.
+    OtherSourceCluster,
     /// A new target topic needs smaller batches, or another setting of idempotence.
     ProducerSettings,
     /// A record of a copy does not fit into the producer's queue, or into its topic.
@@ -63,6 +65,7 @@ impl fmt::Display for RestartReason {
             Self::DeletedTopic => f.write_str("a target topic was deleted or has changed"),
             Self::FirstPartition => f.write_str("the shard's first partition needs a producer"),
             Self::NoPartitions => f.write_str("a shard without partitions needs no producer"),
+            Self::OtherSourceCluster => f.write_str("the source is another cluster"),
             Self::ProducerSettings => f.write_str("a new topic needs other producer settings"),
             Self::LargeRecord => f.write_str("a large record needs a new producer"),
             Self::TruncatedTarget => f.write_str("a target partition ends before its last copy"),

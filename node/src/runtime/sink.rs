@@ -79,7 +79,8 @@ impl Sink {
         }
     }
 
-    /// Sets the globs with which later positions describe the topics that the shard may come to use.
+    /// Sets the globs with which later positions describe the topics that the shard may come to
+    /// use.
     pub(crate) fn set_topic_patterns(&mut self, patterns: Vec<String>) {
         if let Self::Fenced(sink) = self
             && let Some(source) = &mut sink.positions.provenance.source

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tidewire_cdc::stream::snapshot::{StatusBoard, TaskTable};
+use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_kafka::PositionsTopic;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::{Delivery, PostgresTask, TableName};
@@ -52,11 +53,8 @@ fn no_position() -> Fault {
 /// Returns the reports that a shard would derive from `stored` alone.
 fn reports(task: &PostgresTask, stored: Arc<TablePositions>) -> Vec<TableReport> {
     let tables = stored.known.keys().filter_map(|oid| table(*oid, stored.catalog.get(oid)?));
-    let mut board = StatusBoard::default();
-    board.tables = tables.map(|table| (table.oid, table)).collect();
-    board.has_schedule = task.snapshot.verify_interval.is_some();
-    board.durable = stored;
-    board.reports(monotonic_now())
+    let set = TableSet { tables: tables.collect(), ..TableSet::default() };
+    StatusBoard::new(task, Arc::new(set), stored).reports(monotonic_now())
 }
 
 /// Describes a published table. Returns `None` if no name is stored for it.

@@ -176,8 +176,11 @@ fn prometheus_scrapes_a_secure_cluster() {
         "tidewire_task_error{task='broken'} unless on (task) tidewire_task_delay_seconds",
     );
 
-    task.kill_walsender();
-    prometheus.wait_for("tidewire_task_errors_total{task='scraped'} > 0");
+    // The deletion may move the shard, and a shard that is stopping reports no error.
+    until("a lost connection is counted", || {
+        task.kill_walsender();
+        prometheus.has_data("tidewire_task_errors_total{task='scraped'} > 0")
+    });
     (cluster, COPY).run("delete --yes");
     prometheus.wait_for(&format!("absent({{task='{COPY}'}}) and on () sum(up) == 5"));
     assert_quorum_loss_is_reported(cluster, &prometheus);

@@ -223,8 +223,10 @@ fn secrets_and_row_values_appear_in_no_output() {
         ("TIDEWIRE_LOG", "trace"),
     ];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    let cluster =
-        TestCluster::with(ClusterOptions { secure: true, env, ..ClusterOptions::of(2, 1) });
+    // With trace logs on a busy machine, a Raft heartbeat can take longer than the default allows.
+    let timing = vec!["raftHeartbeat: 1s", "electionMin: 4s", "electionMax: 5s", "quorum: 8s"];
+    let options = ClusterOptions { secure: true, env, timing, ..ClusterOptions::of(2, 1) };
+    let cluster = TestCluster::with(options);
     let mut recorder = Recorder { cluster: cluster.unwrap(), outputs: Vec::new() };
     // The first coordinator leads, so this sends the commands through the relay.
     recorder.cluster.endpoints.reverse();

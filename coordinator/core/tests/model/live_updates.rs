@@ -14,7 +14,7 @@ use crate::snapshots::running;
 type Edit = fn(&mut PostgresTask);
 
 const LIVE_EDITS: [Edit; 4] = [
-    |task| task.objects[0].topic = "other".to_owned(),
+    |task| task.objects[0].topic.push_str("-2"),
     |task| task.limits.rows_per_second = 10,
     |task| task.limits.bytes_per_second = ByteSize(1_000),
     |task| task.snapshot.rows_per_second = Some(10),

@@ -64,8 +64,8 @@ pub struct TablePlanner<'a> {
 /// The tables of a task.
 #[derive(Clone, Debug, Default)]
 pub struct TablePlan {
-    /// The tables to deliver. The listed tables are among them even if they wait, because the stream
-    /// may have changes of an earlier table with such a name.
+    /// The tables to deliver. The listed tables are among them even if they wait, because the
+    /// stream may have changes of an earlier table with such a name.
     pub tables: TaskTables,
     /// The source's tables that `tables` was resolved from.
     pub listed: Vec<ListedTable>,

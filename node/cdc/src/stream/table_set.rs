@@ -222,7 +222,8 @@ impl TableSet {
         for table in &changes.altered {
             state.apply(*table, TableEvent::Reconfigured);
         }
-        let changed = changes.present().filter_map(|oid| self.table(oid).cloned());
+        let changed: BTreeSet<_> = changes.present().chain(changes.neighbours.clone()).collect();
+        let changed = changed.into_iter().filter_map(|oid| self.table(oid).cloned());
         self.apply(&changed.collect::<Vec<_>>(), state);
     }
 }

@@ -515,7 +515,7 @@ fn heartbeat_rows_are_not_delivered_or_counted() {
         assert_eq!(end.last_commit_time_us, COMMIT_US, "heartbeats still measure lag");
     }
     let mut matching = DecoderOptions { heartbeat: heartbeat(), ..orders_only() };
-    matching.tables = options(&[("tidewire", "dts_postgres_heartbeat", "beats")]).tables;
+    matching.set = options(&[("tidewire", "dts_postgres_heartbeat", "beats")]).set;
     let batches = decode_all(&mut decoder(matching), &stream.bytes);
     assert!(batches[0].is_empty(), "heartbeats are skipped even if a rule matches the table");
 }

@@ -154,7 +154,7 @@ impl World {
     fn act(&mut self, action: Action) {
         let source = &mut self.source;
         match action {
-            Action::Create => source.name_table(TableOid(16_384 + source.wal.len() as u32)),
+            Action::Create => source.name_table(TableOid(u32::try_from(source.end().0).unwrap())),
             Action::Insert(number) => {
                 let table = source.choose(number).filter(|oid| source.published.contains(oid));
                 let insert = |table| Insert { table, name: source.tables[&table].clone() };

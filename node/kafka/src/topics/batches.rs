@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn request_is_limited_by_its_topics_and_by_its_records() {
-        assert_eq!(requests([]), []);
+        assert!(requests([]).is_empty());
         assert_eq!(requests([3; 250]), [0..100, 100..200, 200..250]);
         assert_eq!(requests([130; 99]), [0..76, 76..99]);
         assert_eq!(requests([5_000, 5_000, 1]), [0..2, 2..3]);

@@ -40,8 +40,8 @@ struct FirstCheck {
 
 type JoiningTables = BTreeMap<TableOid, JoiningTable>;
 
-/// Completes the join of each table that is published, and never returns. `interruptions` identifies
-/// the backfill.
+/// Completes the join of each table that is published, and never returns. `interruptions`
+/// identifies the backfill.
 pub(super) async fn run(backfills: &Backfills, link: &TrackerLink, interruptions: u64) {
     let mut tables = JoiningTables::new();
     let mut sql = None;

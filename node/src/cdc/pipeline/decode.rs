@@ -152,8 +152,14 @@ impl DecodeStage {
         // The server describes a table again after its publication entry changes. If the entry was
         // narrowed externally, restart so that startup reports it before incomplete rows are
         // delivered.
-        if let Some(fault) = detect_external_filter(sql, &self.sets.newest(), &oids).await? {
-            return Err(fault);
+        let set = self.sets.newest();
+        if detect_external_filter(sql, &set, &oids).await?.is_some() {
+            // The owner of the tables sends a set only after it has altered the publication.
+            let set = self.sets.request(StreamNeed::Plan, set.version).await;
+            if let Some(fault) = detect_external_filter(sql, &set, &oids).await? {
+                return Err(fault);
+            }
+            self.decoder.queue_tables(set);
         }
         for oid in oids {
             let index = found.iter().position(|facts| facts.oid == oid);

@@ -32,6 +32,10 @@ impl Alignment {
     pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
+
+    pub(crate) fn creates_publication(&self) -> bool {
+        self.changes.iter().any(|change| change.alignment.is_none())
+    }
 }
 
 impl SourceObjects {

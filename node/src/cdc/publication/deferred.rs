@@ -88,8 +88,8 @@ impl SourceObjects {
     }
 
     /// Returns those of the `added` tables that have left the publications, although the task still
-    /// counts them among its tables. They wait until their departure is stored, because only a table
-    /// that joins gets a snapshot for the changes that it has missed.
+    /// counts them among its tables. They wait until their departure is stored, because only a
+    /// table that joins gets a snapshot for the changes that it has missed.
     pub(super) fn returning_tables(&self, added: &[PublishTable]) -> Vec<UnpublishedTable> {
         let is_known = |table: &&PublishTable| {
             self.stored.as_ref().is_some_and(|stored| stored.known.contains_key(&table.oid))

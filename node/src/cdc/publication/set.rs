@@ -34,8 +34,8 @@ pub(crate) struct Publications {
     pub(super) stored: Option<PgPosition>,
     /// An LSN before which the publications have had no gap.
     pub(crate) checked_until: Lsn,
-    /// Whether a table needs a publication that the stream was not opened with.
-    pub(crate) lacks_publication: bool,
+    /// The insert-only publication while it neither exists nor has a table to publish.
+    omitted: Option<Publication>,
     /// What the user has accepted by resuming the task.
     pub(super) acknowledged: Vec<Acknowledgement>,
     /// Whether the shard continues after a gap that the user has accepted.
@@ -73,7 +73,7 @@ impl Publications {
             list: unread.collect(),
             stored: None,
             checked_until: Lsn::ZERO,
-            lacks_publication: false,
+            omitted: None,
             acknowledged: Vec::new(),
             has_accepted_gap: false,
             log_lines: Vec::new(),
@@ -81,8 +81,9 @@ impl Publications {
     }
 
     pub(super) fn set_plans(&mut self, plans: PublicationPlans) {
-        let has_inserts = plans.inserts.as_ref().is_some_and(|plan| !plan.tables.is_empty());
-        self.lacks_publication = has_inserts && self.list.len() == 1;
+        if plans.inserts.as_ref().is_some_and(|plan| !plan.tables.is_empty()) {
+            self.list.extend(self.omitted.take());
+        }
         let plans = std::iter::once(plans.changes).chain(plans.inserts);
         for (publication, plan) in self.list.iter_mut().zip(plans) {
             publication.plan = plan;
@@ -258,10 +259,12 @@ impl Publications {
     /// Omits an insert-only publication that does not exist, until a table needs it. Tasks created
     /// by earlier releases may lack that publication.
     pub(super) fn omit_unused_publication(&mut self) {
-        if self.list.first().is_some_and(|first| first.observed.is_some()) {
-            self.list.retain(|publication| {
-                publication.observed.is_some() || !publication.plan.tables.is_empty()
-            });
+        if let [changes, inserts] = &self.list[..]
+            && changes.observed.is_some()
+            && inserts.observed.is_none()
+            && inserts.plan.tables.is_empty()
+        {
+            self.omitted = self.list.pop();
         }
     }
 

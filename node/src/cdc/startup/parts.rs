@@ -115,10 +115,8 @@ impl CdcPipelineBuilder<'_> {
 
         let throttle = ShardThrottle::new(&task.limits, 1);
         let catch_up = stream.may_catch_up.then(|| catch_up::permit(&stream.source, context));
-        let guard = stream
-            .standby
-            .clone()
-            .map(|standby| TimelineGuard::new(standby, start.params.timeline));
+        let timeline = start.params.timeline;
+        let guard = stream.standby.clone().map(|standby| TimelineGuard::new(standby, timeline));
         Ok(PostgresParts {
             context: context.clone(),
             fetcher: self.fetcher(&stream, &options, &sets, heartbeat_request.clone()),

@@ -18,6 +18,8 @@ pub(crate) enum StreamNeed {
     Table(UnresolvedTable),
     /// The topic that an outbox row names, and the error if a new set does not resolve it either.
     Topic(String, Box<Fault>),
+    /// The plan under which the publications were last altered.
+    Plan,
 }
 
 /// The stages' end of the link.
@@ -114,7 +116,7 @@ impl TableSetOutlet {
                 StreamNeed::Table(UnresolvedTable { table, needs_topic: true, .. }) => {
                     demand.streamed.insert(table.clone());
                 }
-                StreamNeed::Table(_) => {}
+                StreamNeed::Table(_) | StreamNeed::Plan => {}
                 StreamNeed::Topic(topic, _) => drop(demand.routed.insert(topic.clone())),
             }
         }

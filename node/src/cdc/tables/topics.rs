@@ -158,7 +158,8 @@ impl TopicResolver {
         let demand = &mut self.state.lock().demand;
         for table in demand.streamed.clone() {
             let topic = rules.reserve_topic(&table)?;
-            // A pinned topic is used anyway if it exists, and may be deleted once no table needs it.
+            // A pinned topic is used anyway if it exists, and may be deleted once no table needs
+            // it.
             if topic.as_ref().is_none_or(|topic| self.is_in_use(topic, rules)) {
                 demand.streamed.remove(&table);
             }
@@ -296,7 +297,8 @@ impl TopicResolver {
         lost
     }
 
-    /// Returns the topics of the earlier table set with their `pins`, followed by the further ones of `rules`.
+    /// Returns the topics of the earlier table set with their `pins`, followed by the further ones
+    /// of `rules`.
     fn in_use(
         &self,
         objects: &SourceObjects,

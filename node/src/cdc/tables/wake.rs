@@ -128,6 +128,10 @@ impl RoundTimer {
         self.grown_topics.borrow_and_update().clone()
     }
 
+    pub(super) fn newest_revision(&self) -> u64 {
+        self.updates.borrow().revision
+    }
+
     /// Returns the shard's newest assignment.
     pub(super) fn take_assignment(&mut self) -> Arc<ShardAssignment> {
         Arc::clone(&self.updates.borrow_and_update())

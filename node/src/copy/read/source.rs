@@ -85,7 +85,9 @@ impl CopySource {
     ) -> Result<(), Fault> {
         match self {
             _ if partitions.is_empty() => {}
-            Self::Librdkafka(consumer) => drop(consumer.assign(partitions, REQUEST_TIMEOUT)?),
+            Self::Librdkafka(consumer) => {
+                consumer.assign(partitions, REQUEST_TIMEOUT)?;
+            }
             Self::Batch { fetcher, .. } => fetcher.add(partitions, &source_limits(shard, total)),
         }
         Ok(())

@@ -75,8 +75,15 @@ impl CopyPipelineBuilder<'_> {
         ));
 
         let is_joining = JoinFlag::default();
-        let (joiner, changes) =
-            PartitionJoiner::new(shard, claim, &opened, &target, is_joining.clone(), telemetry);
+        let (joiner, changes) = PartitionJoiner::new(
+            shard,
+            claim,
+            &opened,
+            &target,
+            is_joining.clone(),
+            &kill,
+            telemetry,
+        );
         let mut reader = ShardReader {
             size_limit: target.size_limit.clone(),
             reported_at: Instant::now(),

@@ -119,7 +119,8 @@ fn poll_that_cannot_connect_is_a_problem() {
         })
     });
 
-    task.sql("ALTER ROLE unpolled CONNECTION LIMIT -1; CREATE TABLE u (id int PRIMARY KEY)");
+    task.sql("ALTER ROLE unpolled CONNECTION LIMIT -1");
+    task.sql("SET ROLE unpolled; CREATE TABLE u (id int PRIMARY KEY); RESET ROLE");
     task.wait_for_log(&["table public.u is published"]);
     task.wait_for(|status| {
         let mut problems = items(&status["problems"]);

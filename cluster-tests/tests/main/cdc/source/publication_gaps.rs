@@ -155,7 +155,9 @@ fn reverted_change_to_existing_publication_fails_task() {
     task.sql(&format!("DROP TABLE t; {TABLE}"));
     task.insert(6..=6);
     task.sql("ALTER PUBLICATION theirs ADD TABLE t");
-    task.assert_resume_fails(&["table public.t was dropped", "by transaction"]);
+    // The new table is no gap of the old one. It joins, and needs a repair.
+    task.resume();
+    task.wait_for(|status| status["tables"][0]["warning"].to_string().contains("replaced"));
 }
 
 #[test]

@@ -55,15 +55,17 @@ fn tables_change_without_a_restart() {
     task.sql("ALTER TABLE u RENAME TO v; INSERT INTO v VALUES (3)");
     wait_until_equal(&mut task, "v");
     task.sql("DROP TABLE v");
-    wait_for_table(&task, "v", |table| table["state"] == "left_out");
+    wait_for_table(&task, "v", Value::is_null);
 
     task.insert(1..=2);
     task.run("snapshot --wait");
     assert_eq!(ids_of(&task, "t"), [1, 1, 2, 2]);
     task.run("verify --repair --yes");
 
-    task.set("objects.0.where: id <> 4\nlimits: {rowsPerSecond: 1000}");
-    task.cluster.apply(&task.document, "--wait");
+    for edit in ["limits: {rowsPerSecond: 1000}", "objects.0.where: id <> 4"] {
+        task.set(edit);
+        task.cluster.apply(&task.document, "--wait");
+    }
     task.insert(3..=4);
     task.catch_up();
     let ids = ids_of(&task, "t");

@@ -88,9 +88,12 @@ fn stored_generated_columns_are_delivered_if_published() {
     assert_eq!(rows("none"), json!([{"id": "1", "a": "3"}, {"id": "1", "a": "5"}]));
 }
 
-#[test(guarantee = "A renamed table stops the task with a remedy")]
+/// Makes the listed tables essential, because a repair cannot deliver them without their deletes.
+const ESSENTIAL: &str = "objects.0.operations: [insert, update]";
+
+#[test(guarantee = "A renamed essential table stops the task with a remedy")]
 fn renamed_table_fails_task_without_data_loss() {
-    let mut task = CdcTask::start("renamed");
+    let mut task = CdcTask::named("renamed").with(ESSENTIAL).start();
     deliver(&mut task, 1..=2);
     task.sql("ALTER TABLE t RENAME TO u; INSERT INTO u VALUES (3, 'x')");
     task.wait_for_error("Failed", &["SourceState", "was renamed to", "rename it back"]);
@@ -107,27 +110,24 @@ fn renamed_table_fails_task_without_data_loss() {
 
     task.sql(&format!("DROP TABLE t; {TABLE}"));
     task.insert(6..=6);
-    task.wait_for_error(
-        "Failed",
-        &["SourceState", "no longer includes table public.t", "are lost"],
-    );
+    task.wait_for_error("Failed", &["SourceState", "no longer publishes public.t", "are lost"]);
 }
 
 /// Dropping a table loses no changes. A recreated table is not in the publication, so its changes
 /// would be lost.
 #[test]
-fn dropped_table_fails_task_only_when_recreated() {
+fn dropped_essential_table_fails_task_only_when_recreated() {
     let schema = format!("{TABLE}; CREATE TABLE kept (id int PRIMARY KEY)");
-    let task = CdcTask::named("dropped-table").schema(&schema);
+    let task = CdcTask::named("dropped-table").schema(&schema).with(ESSENTIAL);
     let mut task = task.with("objects.0.tables: [public.t, public.kept]").start();
     task.sql("INSERT INTO t VALUES (1), (2); DROP TABLE t; INSERT INTO kept VALUES (3)");
     task.wait_for_log(&["table public.t was dropped"]);
     task.sql("INSERT INTO kept VALUES (4)");
-    assert_eq!(task.ids(), [1, 2, 3, 4]);
+    until("the other table continues", || task.ids_in(&task.name) == [1, 2, 3, 4]);
     task.pause();
     task.sql("INSERT INTO kept VALUES (5)");
     task.resume();
-    assert_eq!(task.ids(), [1, 2, 3, 4, 5]);
+    until("it continues after a start", || task.ids_in(&task.name) == [1, 2, 3, 4, 5]);
 
     task.sql(&format!("{TABLE}; INSERT INTO t VALUES (6)"));
     task.wait_for_error("Failed", &["SourceState", "public.t", "are lost"]);

@@ -72,7 +72,7 @@ fn table_list_update_survives_owner_kill_under_load() {
 
 #[test]
 fn requests_and_edits_of_tables_and_rates_keep_the_assignment() {
-    let mut task = CdcTask::named("live-update").with(crate::cdc::support::DEBEZIUM).start();
+    let mut task = CdcTask::start("live-update");
     let epoch = |task: &CdcTask| task.status()["shards"][0]["epoch"].as_u64().unwrap();
     let first = epoch(&task);
     task.insert(1..=1);

@@ -11,7 +11,8 @@ fn name(table: &str) -> TableName {
     TableName { schema: "public".into(), table: table.into() }
 }
 
-/// The state of a task that has seen the tables `keyed` and `keyless`, and delivers the `known` ones.
+/// The state of a task that has seen the tables `keyed` and `keyless`, and delivers the `known`
+/// ones.
 fn stored(known: &[TableOid]) -> TablePositions {
     let entry = |table: &str, keys| {
         let definition = TableDefinition { name: name(table).to_string(), ..Default::default() };

@@ -8,6 +8,7 @@
 mod catalog;
 mod changelog;
 mod changes;
+mod describe;
 mod messages;
 mod needs;
 mod replacement;
@@ -19,16 +20,15 @@ mod transaction;
 mod truncate;
 mod verify;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::position::InTransaction;
-use tidewire_shared::{Lsn, TableOid, Xid};
+use tidewire_shared::{Lsn, TableOid};
 
+use self::describe::PendingRelation;
 pub use self::needs::{DecoderNeed, FeedOutcome, TableLookup, UnresolvedTable};
-use self::restrictions::SourceName;
-use self::review::RelationReview;
 use self::transaction::IncomingTransaction;
 pub use self::truncate::{TruncateOutcome, TruncatedTable};
 use super::frames::{self, FrameParse, ReplicationFrame};
@@ -40,11 +40,7 @@ use crate::stream::table_set::{TableSet, TableSetQueue};
 use crate::stream::tracker::TableTracker;
 use crate::tables::relation::Relation;
 use crate::values::change::{ChangeOperation, ReplicationOrigin, Transaction, TransactionKind};
-use crate::values::facts::{TableFacts, TypeFacts};
-use crate::values::pgoutput::{self, PgoutputMessage, RelationMessage};
-
-/// The maximum number of tables in one catalog lookup.
-const MAX_TABLES_AHEAD: usize = 500;
+use crate::values::pgoutput::{self, PgoutputMessage};
 
 /// Decodes the stream of one replication connection. Each connection needs a new decoder.
 #[derive(Debug)]
@@ -84,13 +80,6 @@ pub struct ChangeDecoder {
     replacement: Option<Box<replacement::TableReplacement>>,
     /// The tables for which [`Self::remove_predecessor`] has been called.
     examined_replacements: BTreeSet<TableOid>,
-}
-
-#[derive(Debug)]
-struct PendingRelation {
-    payload: Vec<u8>,
-    need: TableLookup,
-    looked_up: bool,
 }
 
 impl ChangeDecoder {
@@ -224,43 +213,6 @@ impl ChangeDecoder {
             return Ok(self.order_request(rest).map(DecoderNeed::KeyOrder));
         }
         Ok(None)
-    }
-
-    /// Supplies the catalog metadata requested by [`DecoderNeed::Table`], or `None` if the table
-    /// was dropped. Metadata may also be supplied in advance. The table's next Relation message
-    /// consumes it.
-    pub fn provide(&mut self, oid: TableOid, facts: Option<TableFacts>) {
-        if let Some(pending) = &mut self.pending {
-            pending.looked_up |= pending.need.oid == oid;
-        }
-        self.relations.provide(oid, facts);
-    }
-
-    /// Supplies the types of [`TableLookup::types`] that PostgreSQL's catalog still has, by
-    /// declared OID.
-    pub fn provide_types(&mut self, types: HashMap<u32, TypeFacts>) {
-        self.relations.types.remember(types);
-    }
-
-    /// Scans the unconsumed input `bytes` and returns the OIDs of up to 500 tables whose metadata
-    /// will be needed, so that the caller can fetch them in one lookup.
-    #[must_use]
-    pub fn tables_ahead(&self, mut bytes: &[u8]) -> Vec<TableOid> {
-        let mut ahead = Vec::new();
-        while let FrameParse::Frame(frame, length) = frames::next(bytes) {
-            bytes = bytes.get(length..).unwrap_or_default();
-            let ReplicationFrame::XLogData { payload, .. } = frame else { continue };
-            let Some(payload) = self.message_to_prepare(payload) else { continue };
-            let Ok(PgoutputMessage::Relation(relation)) = pgoutput::parse(&payload) else { break };
-            let included = self.relations.needs_lookup(&relation, &self.options.set.rules);
-            if included && !ahead.contains(&relation.oid) {
-                ahead.push(relation.oid);
-            }
-            if ahead.len() == MAX_TABLES_AHEAD {
-                break;
-            }
-        }
-        ahead
     }
 
     /// The encoding of the stream's text; `None` for UTF-8.
@@ -520,79 +472,5 @@ impl ChangeDecoder {
             self.previous_commit = Some(end_lsn);
         }
         Ok(())
-    }
-
-    /// Processes a Relation message. A TimescaleDB chunk stands for its hypertable, and a renamed
-    /// table keeps its name in the table set. If the table needs a catalog lookup, `payload`
-    /// is kept for a retry, in which `looked_up` is set.
-    fn describe_relation(
-        &mut self,
-        message: &RelationMessage<'_>,
-        payload: &[u8],
-        looked_up: bool,
-    ) -> Result<(), DecodeError> {
-        let at = self.current_lsn();
-        let set = Arc::clone(&self.options.set);
-        let hypertable = self.chunks.describe(message, &set.hypertables);
-        let message = hypertable.as_ref().unwrap_or(message);
-        let sent_name = message.table_name();
-        self.relations.remember_message(message.oid, payload);
-        let renamed = set.names.get(&message.oid).map(|name| RelationMessage {
-            schema: &name.schema,
-            name: &name.table,
-            ..message.clone()
-        });
-        let message = renamed.as_ref().unwrap_or(message);
-
-        let source_name = if at < self.options.set.listed_at {
-            SourceName::BeforeListing(&sent_name)
-        } else {
-            SourceName::SinceListing(&sent_name)
-        };
-        let tables = &self.options.set.rules;
-        RelationReview { tables, relations: &self.relations, tracker: &mut self.tracker }
-            .inherit_names(message);
-        let refusal = self.restriction_of(message, source_name);
-        if self.must_store_name(message, &sent_name, refusal.is_some()) {
-            restrictions::store_name(&mut self.tracker, message, &sent_name);
-        }
-        if let Some(reason) = refusal {
-            let warning = self.needs_its_changes(message.oid).then_some(reason);
-            self.relations.restrict(message, warning);
-            return Ok(());
-        }
-        if self.awaits_join(message, at) {
-            self.relations.postpone(message, false);
-            return Ok(());
-        }
-
-        let xid = self.open.as_ref().map_or(Xid::INVALID, |open| open.transaction.xid);
-        RelationReview { tables, relations: &self.relations, tracker: &mut self.tracker }
-            .review_streamed_columns(message, xid);
-        let catalog = self.tracker.catalog();
-        let is_described =
-            self.relations.describe(message, &self.options, catalog, at, xid, looked_up)?;
-        if !is_described {
-            let need = TableLookup {
-                oid: message.oid,
-                schema: message.schema.to_owned(),
-                name: message.name.to_owned(),
-                xid,
-                types: self.relations.unresolved_types(message).cloned().collect(),
-            };
-            self.pending =
-                Some(PendingRelation { payload: payload.to_vec(), need, looked_up: false });
-        }
-        Ok(())
-    }
-
-    /// Processes the pending Relation message, or returns the lookup that it still needs.
-    #[inline]
-    fn retry_pending(&mut self) -> Result<Option<TableLookup>, DecodeError> {
-        let Some(pending) = self.pending.take() else { return Ok(None) };
-        if let Ok(PgoutputMessage::Relation(message)) = pgoutput::parse(&pending.payload) {
-            self.describe_relation(&message, &pending.payload, pending.looked_up)?;
-        }
-        Ok(self.pending.as_ref().map(|pending| pending.need.clone()))
     }
 }

@@ -15,9 +15,11 @@ pub struct TableSetChanges {
     pub joins: BTreeSet<TableOid>,
     /// The tables that leave it.
     pub departures: BTreeSet<TableOid>,
-    /// The tables that stay, but are renamed, have another rule, topic or changelog, share their
-    /// topic with a new table, or are named by a new request.
+    /// The tables that stay, but are renamed, have another rule, topic or changelog, or are named
+    /// by a new request.
     pub altered: BTreeSet<TableOid>,
+    /// The tables that stay, and share their topic with one that joins.
+    pub neighbours: BTreeSet<TableOid>,
 }
 
 impl TableSetChanges {
@@ -32,17 +34,19 @@ impl TableSetChanges {
         let departures: BTreeSet<_> = departed.map(|table| table.oid).collect();
 
         let shared_topics: BTreeSet<_> = joining.iter().map(|table| &table.topic).collect();
+        let neighbours = staying.iter().filter(|table| shared_topics.contains(&table.topic));
+        let neighbours = neighbours.map(|table| table.oid).collect();
         let requests = set.requests.snapshots.iter().chain(&set.requests.repairs);
         let requests: Vec<_> = requests.filter(|new| new.id > stored.last_request).collect();
         let altered = staying.into_iter().filter(|table| {
             is_altered(earlier, set, table)
-                || shared_topics.contains(&table.topic)
                 || requests.iter().any(|request| table.is_named_by(request))
         });
         Self {
             altered: altered.map(|table| table.oid).collect(),
             joins: joining.iter().map(|table| table.oid).collect(),
             departures,
+            neighbours,
         }
     }
 

@@ -60,8 +60,8 @@ impl TableSetQueue {
     }
 }
 
-/// What the user has asked for takes effect at once, as does a new restriction. A table that DDL has
-/// renamed or removed first delivers its pending changes under its former name.
+/// What the user has asked for takes effect at once, as does a new restriction. A table that DDL
+/// has renamed or removed first delivers its pending changes under its former name.
 fn due(set: &TableSet, in_force: &TableSet) -> Due {
     let last_request = |set: &TableSet| {
         let requests = set.requests.snapshots.iter().chain(&set.requests.repairs);

@@ -15,8 +15,8 @@ use crate::stream::table_set::{TableSet, TableSetChanges};
 pub struct TablesInForce {
     /// The tables and their topics.
     pub set: Arc<TableSet>,
-    /// The number of sets that have altered a table or the document. Each ends the backfill, which
-    /// then continues from the state of the tables.
+    /// The number of sets that have altered a table, its topic or the document. Each ends the
+    /// backfill, which then continues from the state of the tables.
     pub interruptions: u64,
     /// The version of the last set that has added or altered each table.
     changed_in: Arc<BTreeMap<TableOid, u64>>,
@@ -67,7 +67,9 @@ impl TableTracker {
             self.merger.leave_attempt(*table);
             self.rounds.discard(*table);
         }
-        if !changes.altered.is_empty() || set.revision != self.in_force.set.revision {
+        // A repair must not delete the rows that a new table writes to its topic.
+        let concerns_reads = !changes.altered.is_empty() || !changes.neighbours.is_empty();
+        if concerns_reads || set.revision != self.in_force.set.revision {
             self.in_force.interruptions += 1;
             self.merger = ChunkMerger::default();
             self.rounds = RepairRounds::default();

@@ -62,7 +62,9 @@ impl Task {
             batch_changes: 2,
             ..options(&[("public", "t", "t")])
         };
-        set_of(&mut options).tables = [task_table()].into();
+        let set = set_of(&mut options);
+        set.tables = [task_table()].into();
+        set.names = Arc::new([(TABLE, task_table().name)].into());
 
         let entry = CatalogEntry { keys: table().unique_keys, ..CatalogEntry::default() };
         let catalog = Arc::new([(TABLE, entry.into())].into());

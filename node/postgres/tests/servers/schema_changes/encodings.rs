@@ -2,6 +2,7 @@
 
 use tidewire_cdc::values::change::ColumnValue;
 use tidewire_postgres::SourceConnector;
+use tidewire_shared::Lsn;
 use tidewire_shared::documents::spec::{FormatKind, PostgresSource};
 use tidewire_testbed::servers::postgres::PostgresAddress;
 
@@ -35,7 +36,8 @@ async fn unconvertible_text_affects_only_its_own_row() {
         });
         let spec = PostgresSource { database: encoding.into(), ..spec(&server) };
         let source = SourceConnector::new(&spec, "encodings").expect("source");
-        let options = start_options(&mut source.connect().await.expect("connection")).await;
+        let options =
+            start_options(&mut source.connect().await.expect("connection"), Lsn::ZERO).await;
         let decoded = decode(&source, encoding, word, options).await;
 
         let batch = &decoded.batch;

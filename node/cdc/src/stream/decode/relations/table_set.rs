@@ -95,8 +95,19 @@ impl Relations {
             self.begin_key_history(*table, set, stored);
         }
 
+        let hypertables_of = |set: &TableSet| -> Vec<TableOid> {
+            set.hypertables.iter().map(|hypertable| hypertable.oid).collect()
+        };
         let has_new_rules = !earlier.rules.has_same_document(&set.rules)
-            || earlier.hypertables.len() != set.hypertables.len();
+            || hypertables_of(earlier) != hypertables_of(set);
+        if !has_new_rules
+            && *changes == TableSetChanges::default()
+            && earlier.rules == set.rules
+            && earlier.names == set.names
+        {
+            return;
+        }
+
         let mut outdated = Vec::new();
         for (oid, payload) in &self.messages {
             let is_concerned = has_new_rules || changes.concerns(*oid);
