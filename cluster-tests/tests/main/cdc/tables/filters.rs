@@ -125,6 +125,7 @@ fn upgrade_and_rollback_move_the_filter_of_a_running_task() -> Result<()> {
 fn columns_outside_the_include_list_come_and_go_unnoticed() {
     let server = dedicated_postgres(V18, &[]);
     let mut task = filtered("filter-generated").server(&server).start();
+    task.catch_up();
     write(&mut task, 1);
     task.catch_up();
 

@@ -177,8 +177,12 @@ fn owner_is_killed_between_each_two_steps_of_a_join_a_rename_and_a_departure() -
         wait_until_equal(&mut task, &old);
         task.sql(&format!("INSERT INTO {old} VALUES (2)"));
 
+        // A rename does not alter the publication.
+        let rename_points = steps[number.max(2)];
         let new = format!("b{number}");
-        kill_at(&mut task, points, |task| task.sql(&format!("ALTER TABLE {old} RENAME TO {new}")))?;
+        kill_at(&mut task, rename_points, |task| {
+            task.sql(&format!("ALTER TABLE {old} RENAME TO {new}"))
+        })?;
         wait_until_equal(&mut task, &new);
         task.sql(&format!("INSERT INTO {new} VALUES (3)"));
 
