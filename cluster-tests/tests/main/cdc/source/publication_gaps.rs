@@ -157,7 +157,7 @@ fn reverted_change_to_existing_publication_fails_task() {
     task.sql("ALTER PUBLICATION theirs ADD TABLE t");
     // The new table is no gap of the old one. It joins, and needs a repair.
     task.resume();
-    task.wait_for(|status| status["tables"][0]["warning"].to_string().contains("replaced"));
+    task.wait_for(|status| status["tables"][0]["drift"][0]["cause"] == "replaced");
 }
 
 #[test]
