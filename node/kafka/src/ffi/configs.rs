@@ -29,14 +29,18 @@ pub(crate) type AlteredTopics = Vec<(String, Result<(), KafkaError>)>;
 pub(crate) type SettingsByTopic = BTreeMap<String, Result<TopicSettings, KafkaError>>;
 
 impl NativeClient {
-    /// Returns the settings of the given topics (Kafka 0.11 or later).
+    /// Returns the settings of the given topics (Kafka 0.11 or later): those with `keys`, or all if
+    /// there are none.
     pub(crate) fn topic_settings(
         &self,
         names: &[&str],
+        keys: &[&str],
         timeout: Duration,
     ) -> Result<SettingsByTopic, KafkaError> {
-        let resources = names.iter().map(|name| resource(name)).collect::<Result<Vec<_>, _>>()?;
-        self.settings(&resources, timeout)
+        // librdkafka asks for the keys that a resource has, and ignores their values.
+        let keys = keys.iter().map(|key| ((*key).to_owned(), String::new())).collect();
+        let resources = names.iter().map(|name| resource_with_config(name, &keys));
+        self.settings(&resources.collect::<Result<Vec<_>, _>>()?, timeout)
     }
 
     /// Returns a setting of a broker, if the user may read it.

@@ -151,7 +151,7 @@ impl KafkaAdmin {
         names: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<TopicConfig>, Fault> {
-        self.configs(names, |_, setting| setting.is_override, timeout)
+        self.map_settings(names, &[], |all| values(all, |setting| setting.is_override), timeout)
     }
 
     /// Returns each topic's effective configuration, including defaults.
@@ -164,7 +164,7 @@ impl KafkaAdmin {
         names: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<TopicConfig>, Fault> {
-        self.configs(names, |_, _| true, timeout)
+        self.selected_configs(names, &[], timeout)
     }
 
     /// Returns the effective values of `keys`. A whole configuration takes about 7 kB per topic.
@@ -178,7 +178,7 @@ impl KafkaAdmin {
         keys: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<TopicConfig>, Fault> {
-        self.configs(names, |key, _| keys.contains(&key), timeout)
+        self.map_settings(names, keys, |settings| values(settings, |_| true), timeout)
     }
 
     /// Infers the brokers' default topic settings from `names` and from topics that are likely to
@@ -244,15 +244,6 @@ impl KafkaAdmin {
         Ok(faults)
     }
 
-    fn configs(
-        &self,
-        names: &[&str],
-        wanted: impl Fn(&str, &TopicSetting) -> bool,
-        timeout: Duration,
-    ) -> Result<TopicResults<TopicConfig>, Fault> {
-        self.map_settings(names, |settings| wanted_values(settings, &wanted), timeout)
-    }
-
     /// Returns all settings of each topic, and whether each is a topic-level override.
     ///
     /// # Errors
@@ -263,7 +254,7 @@ impl KafkaAdmin {
         names: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<TopicSettings>, Fault> {
-        self.map_settings(names, std::convert::identity, timeout)
+        self.map_settings(names, &[], std::convert::identity, timeout)
     }
 
     /// Returns one setting of each topic, if the brokers report it.
@@ -277,20 +268,21 @@ impl KafkaAdmin {
         key: &str,
         timeout: Duration,
     ) -> Result<TopicResults<Option<TopicSetting>>, Fault> {
-        self.map_settings(names, |mut settings| settings.remove(key), timeout)
+        self.map_settings(names, &[key], |mut settings| settings.remove(key), timeout)
     }
 
-    /// Fetches the topics' settings in batches, and applies `convert` to each response before it
-    /// sends the next request.
+    /// Fetches the topics' settings with `keys`, or all if there are none. Applies `convert` to the
+    /// response for each batch of topics before it sends the next request.
     fn map_settings<T>(
         &self,
         names: &[&str],
+        keys: &[&str],
         convert: impl Fn(TopicSettings) -> T,
         timeout: Duration,
     ) -> Result<TopicResults<T>, Fault> {
         let mut results = TopicResults::new();
         for names in names.chunks(TOPICS_PER_REQUEST) {
-            let mut reported = match self.client.topic_settings(names, timeout) {
+            let mut reported = match self.client.topic_settings(names, keys, timeout) {
                 // DescribeConfigs requires Kafka 0.11.
                 Err(error) if error.code == Code::UnsupportedFeature => names
                     .iter()
@@ -315,13 +307,10 @@ impl KafkaAdmin {
     }
 }
 
-fn wanted_values(
-    settings: TopicSettings,
-    is_wanted: impl Fn(&str, &TopicSetting) -> bool,
-) -> TopicConfig {
+fn values(settings: TopicSettings, is_wanted: impl Fn(&TopicSetting) -> bool) -> TopicConfig {
     settings
         .into_iter()
-        .filter(|(name, setting)| is_wanted(name, setting))
+        .filter(|(_, setting)| is_wanted(setting))
         .map(|(name, setting)| (name, setting.value))
         .collect()
 }
