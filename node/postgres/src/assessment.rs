@@ -7,8 +7,7 @@ use tidewire_cdc::values::facts::{RelationKind, TableFacts};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 
-use crate::catalog::NAMED_TABLES;
-use crate::row::RowAccess;
+use crate::row::{RowAccess, oid_array};
 use crate::{Sql, catalog, partitions};
 
 /// Describes the named tables that exist, with the partitions whose replica identity needs an
@@ -19,7 +18,7 @@ use crate::{Sql, catalog, partitions};
 pub async fn tables(sql: &mut Sql, names: &[TableName]) -> Result<Vec<TableFacts>, Fault> {
     let mut tables = catalog::tables(sql, names).await?;
     let roots = tables.iter().filter(|table| table.kind == RelationKind::Partitioned);
-    let roots: Vec<_> = roots.map(|table| table.name.clone()).collect();
+    let roots: Vec<_> = roots.map(|table| table.oid).collect();
     let root_of = doubtful_leaves(sql, &roots).await?;
     if root_of.is_empty() {
         return Ok(tables);
@@ -29,32 +28,32 @@ pub async fn tables(sql: &mut Sql, names: &[TableName]) -> Result<Vec<TableFacts
     let mut leaves = catalog::tables_by_oid(sql, &oids).await?;
     leaves.sort_by(|a, b| a.name.cmp(&b.name));
     for leaf in leaves {
-        if let Some(root) = tables.iter_mut().find(|table| table.name == root_of[&leaf.oid]) {
+        if let Some(root) = tables.iter_mut().find(|table| table.oid == root_of[&leaf.oid]) {
             root.doubtful_partitions.push(leaf);
         }
     }
     Ok(tables)
 }
 
-/// Returns the named tables in which the replica identity of the table or of a partition needs an
+/// Returns those of `tables` in which the replica identity of the table or of a partition needs an
 /// assessment. A running task then need not describe all its tables at each poll.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
 pub async fn with_doubtful_identity(
     sql: &Sql,
-    names: &[TableName],
-) -> Result<BTreeSet<TableName>, Fault> {
-    Ok(doubtful_leaves(sql, names).await?.into_values().collect())
+    tables: &[TableOid],
+) -> Result<BTreeSet<TableOid>, Fault> {
+    Ok(doubtful_leaves(sql, tables).await?.into_values().collect())
 }
 
 /// Returns the tables and leaf partitions whose replica identity may be unusable or may differ from
-/// their root's, each with the name of that root.
+/// their root's, each with that root.
 async fn doubtful_leaves(
     sql: &Sql,
-    names: &[TableName],
-) -> Result<BTreeMap<TableOid, TableName>, Fault> {
-    if names.is_empty() {
+    tables: &[TableOid],
+) -> Result<BTreeMap<TableOid, TableOid>, Fault> {
+    if tables.is_empty() {
         return Ok(BTreeMap::new());
     }
 
@@ -66,8 +65,7 @@ async fn doubtful_leaves(
     };
     let leaves = partitions::leaves(sql.timescale, "r.oid");
     let query = format!(
-        "SELECT c.oid, w.schema, w.name \
-         FROM {NAMED_TABLES} AND r.relkind IN ('r', 'p') \
+        "SELECT c.oid, r.oid FROM unnest($1::oid[]) AS w (id) JOIN pg_class r ON r.oid = w.id \
          CROSS JOIN LATERAL (SELECT r.oid AS leaf WHERE r.relkind = 'r' \
            UNION ALL SELECT t.relid FROM {leaves} AS t WHERE r.relkind = 'p') AS l \
          JOIN pg_class c ON c.oid = l.leaf AND c.relkind = 'r' \
@@ -75,8 +73,8 @@ async fn doubtful_leaves(
            ELSE NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate \
              AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END) END"
     );
-    let rows = sql.for_tables(&query, names).await?;
-    rows.iter().map(|row| Ok((row.table_oid(0)?, row.table_name(1)?))).collect()
+    let rows = sql.all(&query, &[&oid_array(tables)]).await?;
+    rows.iter().map(|row| Ok((row.table_oid(0)?, row.table_oid(1)?))).collect()
 }
 
 /// Returns the schemas that belong to extensions.

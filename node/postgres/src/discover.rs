@@ -241,10 +241,6 @@ fn tables_statement(sql: &Sql) -> String {
 }
 
 async fn tables(sql: &Sql) -> Result<Vec<TableRow>, Fault> {
-    // Turn off JIT, because compiling the statement takes longer than running it. PostgreSQL 10 has
-    // no such setting.
-    sql.all("SELECT set_config(name, 'off', false) FROM pg_settings WHERE name = 'jit'", &[])
-        .await?;
     sql.all(&tables_statement(sql), &[&limit()]).await?.iter().map(table).collect()
 }
 

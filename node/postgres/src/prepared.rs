@@ -9,11 +9,10 @@ use tokio_postgres::{Client, Error, Row, Statement};
 
 use crate::parameter::{Parameter, typed};
 
-/// Forces generic plans and turns off JIT. The server would otherwise plan each execution for the
-/// length of its arrays. Generic plans have high estimates, which could start the JIT compiler.
-pub(crate) const GENERIC_PLANS: &str = "SELECT set_config(name, wanted.value, false) FROM pg_settings \
-    JOIN (VALUES ('plan_cache_mode', 'force_generic_plan'), ('jit', 'off')) AS wanted (name, value) \
-    USING (name)";
+/// Forces generic plans (12+). The server would otherwise plan each execution for the length of its
+/// arrays.
+pub(crate) const GENERIC_PLANS: &str = "SELECT set_config(name, 'force_generic_plan', false) \
+    FROM pg_settings WHERE name = 'plan_cache_mode'";
 
 /// The most prepared statements in a session. It bounds the server's memory if the text of
 /// statements varies.

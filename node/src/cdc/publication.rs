@@ -120,13 +120,13 @@ impl SourceObjects {
 
     /// The first half of [`Self::resolve`], which lists and plans.
     pub(crate) async fn read(&mut self, sql: &mut Sql) -> Result<(), Fault> {
-        let mut listing = self.selection.survey(sql).await?;
+        let (mut listing, publications) = self.selection.survey(sql).await?;
         if self.reviews_restrictions {
             let stored = self.stored.clone().unwrap_or_default();
             self.selection.review_restrictions(sql, &stored, &mut listing).await?;
         }
         self.listing = listing;
-        self.publications.read(sql).await?;
+        self.publications.observe(publications);
         self.forget_needed_keys();
         self.load_keys(sql).await?;
         self.deferred.clear();
@@ -331,7 +331,7 @@ impl SourceObjects {
     }
 
     async fn refresh(&mut self, sql: &Sql) -> Result<(), Fault> {
-        self.publications.read(sql).await?;
+        self.publications.observe(self.selection.fetch_publications(sql).await?);
         self.absorb_concurrent_ddl(sql).await
     }
 

@@ -6,6 +6,7 @@ mod restricted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::try_join_all;
 use tidewire_cdc::checks::assess::{Assessor, TableProblem, TableProblemKind};
 use tidewire_cdc::checks::plan::TableListing;
 use tidewire_cdc::replication::publish::publishes_roots;
@@ -26,6 +27,9 @@ pub(crate) struct TableSelection {
     /// The names of the main publication and, if that is managed, of the insert-only one.
     pub(crate) publications: Vec<String>,
 }
+
+/// The state of each of [`TableSelection::publications`], if it exists.
+pub(crate) type FetchedPublications = Vec<Option<PublicationFacts>>;
 
 /// The problems of some tables.
 #[derive(Default)]
@@ -64,12 +68,16 @@ impl TableSelection {
     /// Lists the tables that patterns may match. With an unmanaged publication, only its tables
     /// qualify.
     pub(crate) async fn list(&self, sql: &mut Sql) -> Result<Vec<ListedTable>, Fault> {
-        Ok(self.survey(sql).await?.tables)
+        let (listing, _) = self.survey(sql).await?;
+        Ok(listing.tables)
     }
 
-    /// Like [`Self::list`], but also returns the omitted tables. The result has no restrictions
-    /// until [`Self::review_restrictions`].
-    pub(crate) async fn survey(&self, sql: &mut Sql) -> Result<TableListing, Fault> {
+    /// Like [`Self::list`], but also returns the omitted tables, and the publications as they were
+    /// just after the listing. That has no restrictions until [`Self::review_restrictions`].
+    pub(crate) async fn survey(
+        &self,
+        sql: &mut Sql,
+    ) -> Result<(TableListing, FetchedPublications), Fault> {
         // Debezium counts `spatial_ref_sys` of PostGIS among the system tables, and excludes a
         // partition only by its own name.
         let follows_debezium = self.task.format.debezium.debezium_version.is_some();
@@ -94,21 +102,20 @@ impl TableSelection {
             !needs_name || self.rules.iter().any(|rule| rule.tables.contains(&table.name))
         });
 
-        let leaves_out = self.task.unpublishable_tables == UnpublishableTables::LeaveOut;
-        let mut left_out = Vec::new();
-        if leaves_out || !self.is_managed() {
-            let publications = self.fetch_publications(sql).await?;
-            if !self.is_managed() && publications.iter().any(|publication| !publication.via_root) {
-                excluded_partitions.expect_in_stream();
-            }
-            if leaves_out {
-                left_out =
-                    Box::pin(left_out::remove(self, sql, &publications, &mut listed)).await?;
-            } else if let Some(published) = publications.first().map(PublicationFacts::by_name) {
-                listed.retain(|table| published.contains_key(&table.name));
-            }
+        let fetched = self.fetch_publications(sql).await?;
+        let publications: Vec<_> = fetched.iter().flatten().collect();
+        if !self.is_managed() && publications.iter().any(|publication| !publication.via_root) {
+            excluded_partitions.expect_in_stream();
         }
-        Ok(TableListing {
+        let mut left_out = Vec::new();
+        if self.task.unpublishable_tables == UnpublishableTables::LeaveOut {
+            left_out = Box::pin(left_out::remove(self, sql, publications, &mut listed)).await?;
+        } else if let Some(publication) = publications.first().filter(|_| !self.is_managed()) {
+            let published = publication.by_name();
+            listed.retain(|table| published.contains_key(&table.name));
+        }
+
+        let listing = TableListing {
             tables: listed,
             excluded_partitions,
             left_out,
@@ -116,15 +123,12 @@ impl TableSelection {
             existing,
             version_num: sql.version_num(),
             ..TableListing::default()
-        })
+        };
+        Ok((listing, fetched))
     }
 
-    async fn fetch_publications(&self, sql: &Sql) -> Result<Vec<PublicationFacts>, Fault> {
-        let mut publications = Vec::new();
-        for name in &self.publications {
-            publications.extend(publication::fetch(sql, name).await?);
-        }
-        Ok(publications)
+    pub(super) async fn fetch_publications(&self, sql: &Sql) -> Result<FetchedPublications, Fault> {
+        try_join_all(self.publications.iter().map(|name| publication::fetch(sql, name))).await
     }
 
     /// Assesses those of the named tables that exist. Describing a locked table can wait for the
@@ -189,7 +193,8 @@ impl TableSelection {
             return Ok(());
         }
 
-        for PublicationFacts { name, tables, .. } in self.fetch_publications(sql).await? {
+        let publications = self.fetch_publications(sql).await?;
+        for PublicationFacts { name, tables, .. } in publications.into_iter().flatten() {
             let selected = try_filter(&tables, |table| {
                 Ok(ObjectRule::index_of(&self.rules, &table.name)?.is_some())
             })?;

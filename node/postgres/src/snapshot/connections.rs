@@ -11,7 +11,7 @@ use crate::wire::WireConnection;
 /// `UNION ALL`. A transaction waits only briefly for its lock, because the table can be read later.
 const SETTINGS: &str = "SET statement_timeout = '30s'; SET lock_timeout = '2s'; \
      SET enable_sort = off; SET enable_seqscan = off; SET max_parallel_workers_per_gather = 0; \
-     SET jit = off; SET work_mem = '16MB'";
+     SET work_mem = '16MB'";
 /// Ends the transaction of a node that has stopped receiving (12+).
 const SEND_TIMEOUT_SETTING: &str = "SET tcp_user_timeout = '30s'";
 

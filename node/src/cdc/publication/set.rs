@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use futures::future::try_join_all;
 use tidewire_cdc::replication::publication_mark::{MarkComparison, retain_absent_tables};
 use tidewire_cdc::replication::publish::{PublicationPlan, PublicationPlans, PublishTable};
 use tidewire_cdc::replication::reconnect::{
@@ -23,7 +22,7 @@ use tidewire_shared::{Acknowledgement, Fault, Lsn, PgPosition, PublicationMark, 
 use tidewire_supervisor::fault_point;
 
 use super::change::{self, PublicationChange};
-use crate::cdc::selection::TableSelection;
+use crate::cdc::selection::{FetchedPublications, TableSelection};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Publications {
@@ -114,13 +113,10 @@ impl Publications {
         self.list.iter().flat_map(|publication| &publication.plan.tables)
     }
 
-    pub(super) async fn read(&mut self, sql: &Sql) -> Result<(), Fault> {
-        let fetched =
-            try_join_all(self.list.iter().map(|own| publication::fetch(sql, &own.name))).await?;
+    pub(super) fn observe(&mut self, fetched: FetchedPublications) {
         for (publication, observed) in self.list.iter_mut().zip(fetched) {
             publication.observed = observed;
         }
-        Ok(())
     }
 
     /// Checks for gaps since this or the previous owner last checked.

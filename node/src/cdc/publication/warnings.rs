@@ -1,5 +1,6 @@
 //! Finds the tables of a running task that need a warning.
 
+use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::values::facts::ChildTable;
 use tidewire_postgres::{Sql, assessment, inheritance, precheck};
 use tidewire_shared::documents::spec::{ObjectRule, TableName};
@@ -11,13 +12,15 @@ use crate::cdc::selection::TableProblems;
 impl SourceObjects {
     /// Assesses the tables whose replica identity may no longer be sufficient.
     pub(crate) async fn identity_problems(&self, sql: &mut Sql) -> Result<TableProblems, Fault> {
-        let tables = self
-            .tables()
-            .iter()
-            .filter(|(_, rule)| rule.operations.update || rule.operations.delete);
-        let names: Vec<_> = tables.map(|(name, _)| name.clone()).collect();
-        let doubtful: Vec<_> =
-            assessment::with_doubtful_identity(sql, &names).await?.into_iter().collect();
+        let needs_identity = |table: &&ListedTable| {
+            let rule = self.tables().rule(&table.name);
+            rule.is_some_and(|rule| rule.operations.update || rule.operations.delete)
+        };
+        let tables = || self.matched.values().filter(needs_identity);
+        let oids: Vec<_> = tables().map(|table| table.oid).collect();
+        let doubtful = assessment::with_doubtful_identity(sql, &oids).await?;
+        let doubtful = tables().filter(|table| doubtful.contains(&table.oid));
+        let doubtful: Vec<_> = doubtful.map(|table| table.name.clone()).collect();
         self.selection.assess(sql, &doubtful, self.publications.observed().collect()).await
     }
 

@@ -17,7 +17,7 @@ use super::TableSelection;
 pub(super) async fn remove(
     selection: &TableSelection,
     sql: &mut Sql,
-    publications: &[PublicationFacts],
+    publications: Vec<&PublicationFacts>,
     listed: &mut Vec<ListedTable>,
 ) -> Result<Vec<UnpublishedTable>, Fault> {
     let published: BTreeSet<_> = publications
@@ -50,7 +50,7 @@ pub(super) async fn remove(
     if selection.is_managed() {
         suspects.extend(removable(sql, members).await?);
     }
-    let problems = selection.assess(sql, &names(&suspects), publications.iter().collect()).await?;
+    let problems = selection.assess(sql, &names(&suspects), publications).await?;
     let mut faults: BTreeMap<_, _> = problems.faults(&obstacles).into_iter().collect();
 
     let selected = matched.iter().map(|table| table.oid).collect();
@@ -103,8 +103,9 @@ async fn removable<'a>(
     mut tables: Vec<&'a ListedTable>,
 ) -> Result<Vec<&'a ListedTable>, Fault> {
     tables.retain(|table| !table.is_partitioned);
-    let doubtful = assessment::with_doubtful_identity(sql, &names(&tables)).await?;
-    tables.retain(|table| doubtful.contains(&table.name));
+    let oids: Vec<_> = tables.iter().map(|table| table.oid).collect();
+    let doubtful = assessment::with_doubtful_identity(sql, &oids).await?;
+    tables.retain(|table| doubtful.contains(&table.oid));
 
     let named: Vec<_> = tables.iter().map(|table| (table.oid, &table.name)).collect();
     let locked = snapshot::lock_faults(sql, &named).await?;
