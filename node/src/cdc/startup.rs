@@ -17,7 +17,6 @@ use tidewire_cdc::stream::encode::DeadLetterTopic;
 use tidewire_cdc::tables::objects::{TopicNames, topic_patterns};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::{PinPolicy, StartupFact, StreamStart};
-use tidewire_kafka::Idempotence;
 use tidewire_postgres::SourceConnector;
 use tidewire_proto::position::v1::SourceDatabase;
 use tidewire_shared::documents::spec::{BadRecord, PostgresTask};
@@ -32,7 +31,7 @@ use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::startup::RouteStartup;
-use crate::runtime::target::{TargetSide, step_out_of_order};
+use crate::runtime::target::{TargetSide, idempotence_for, step_out_of_order};
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::runtime::writers::OwnerCheck;
 
@@ -154,9 +153,7 @@ impl RouteStartup for PostgresStartup<'_> {
 
         let described = std::mem::take(&mut topics.described);
         let existing = || described.iter().flat_map(|(_, facts)| facts);
-        if existing().any(TopicFacts::is_on_legacy_brokers) {
-            self.target.idempotence = Idempotence::Off;
-        }
+        self.target.idempotence = idempotence_for(existing());
         let needs_new_producer =
             self.target.fit_batches(existing().map(TopicFacts::max_batch_bytes));
         if needs_new_producer {

@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use tidewire_cdc::stream::table_set::{TableRequests, TableSet};
 use tidewire_cdc::tables::objects::TopicNames;
-use tidewire_delivery::facts::TopicFacts;
 use tidewire_kafka::Idempotence;
 use tidewire_postgres::{Sql, server};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, RetryClass, TableOid};
@@ -44,6 +43,7 @@ use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::periodic::PeriodicPart;
+use crate::runtime::target::needs_other_producer;
 
 /// The most tables for which query plans are kept. With more tables, planning for their actual
 /// number saves more than it costs.
@@ -269,7 +269,7 @@ impl TableOwner {
             }
 
             let (set, mut topics) = next?;
-            if self.needs_new_producer(&topics) {
+            if needs_other_producer(&self.topics.settings, self.idempotence, &topics.described) {
                 return Ok(Some(PipelineExit::Restart(RestartReason::ProducerSettings)));
             }
             let set = TableSet { listed_at, ..with_assignment(set, &assignment) };
@@ -306,14 +306,6 @@ impl TableOwner {
         let pinned = self.topics.pins.iter().map(|pin| &pin.name);
         self.objects.topic_names =
             TopicNames::resume(self.objects.task(), Some(&self.claim), pinned);
-    }
-
-    /// Whether a new topic does not accept the batches that the pipeline's producer writes.
-    fn needs_new_producer(&self, topics: &ResolvedTopics) -> bool {
-        let new = || topics.described.iter().flat_map(|(_, facts)| facts);
-        let limits = new().map(TopicFacts::max_batch_bytes);
-        self.topics.settings.clone().fit_batches(limits, Duration::ZERO)
-            || (self.idempotence == Idempotence::On && new().any(TopicFacts::is_on_legacy_brokers))
     }
 
     /// Passes a set to the stages, without waiting for them.

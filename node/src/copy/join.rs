@@ -11,21 +11,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use tidewire_copy::{CopyLayout, ReadPartitions, check_same_cluster, has_new_partitions};
-use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::{PinPolicy, PositionEntry, SourceVerdict, TopicPin, check_pins};
 use tidewire_kafka::Idempotence;
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, RetryClass, counted};
 use tidewire_supervisor::fault_point;
 
 use super::monitor::SourceIdentityChecker;
-use super::prepare::{
-    Findings, OpenedPartitions, Preparation, ShardContext, TopicDescriptions, existing,
-    idempotence_for,
-};
+use super::prepare::{Findings, OpenedPartitions, Preparation, ShardContext};
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
+use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, needs_other_producer};
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// A change of the partitions, on its way to the produce actor.
@@ -179,7 +175,7 @@ impl PartitionJoiner {
         let described = steps.ensure_targets(Some(&self.position), &self.pins, &unless_throttled);
         let described = described.inspect_err(|fault| self.log_quota(fault))?;
         let pins = check_pins(&self.pins, &described, PinPolicy::Mirrored, shard.target.brokers())?;
-        if self.needs_other_producer(&described) {
+        if needs_other_producer(&shard.target, self.idempotence, &described) {
             return Ok(Some(PipelineExit::Restart(RestartReason::ProducerSettings)));
         }
 
@@ -220,14 +216,6 @@ impl PartitionJoiner {
             self.has_logged_quota = true;
             self.telemetry.log.warn(fault, "waiting");
         }
-    }
-
-    fn needs_other_producer(&self, described: &TopicDescriptions) -> bool {
-        let limits = existing(described).map(TopicFacts::max_batch_bytes);
-        let needs_smaller_batches =
-            self.shard.target.clone().fit_batches(limits, Default::default());
-        let idempotence = idempotence_for(described, self.shard.task.delivery);
-        needs_smaller_batches || (!described.is_empty() && idempotence != self.idempotence)
     }
 
     fn note_partitions(&mut self, opened: &OpenedPartitions) {

@@ -23,8 +23,8 @@ use tidewire_copy::{
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::{SourcePartition, SourceVerdict, TopicPin};
 use tidewire_kafka::topics::{CreationProgress, KafkaAdmin, OffsetSpec};
-use tidewire_kafka::{Idempotence, IsolationLevel, KafkaSettings};
-use tidewire_shared::documents::spec::{Delivery, ExistingData, KafkaTask};
+use tidewire_kafka::{IsolationLevel, KafkaSettings};
+use tidewire_shared::documents::spec::{ExistingData, KafkaTask};
 use tidewire_shared::{
     Clearing, ClusterId, Fault, FaultKind, KafkaPosition, TaskId, TopicId, counted,
 };
@@ -206,17 +206,6 @@ impl Preparation<'_> {
 /// Returns the described topics that exist.
 pub(super) fn existing(described: &TopicDescriptions) -> impl Iterator<Item = &TopicFacts> {
     described.iter().flat_map(|(_, facts)| facts)
-}
-
-/// Returns the idempotence that a producer for these topics has. Without a topic, the brokers'
-/// release is unknown, unless the task's transactions show that it is at least 0.11.
-pub(super) fn idempotence_for(described: &TopicDescriptions, delivery: Delivery) -> Idempotence {
-    let is_unknown = described.is_empty() && delivery == Delivery::AtLeastOnce;
-    if is_unknown || existing(described).any(TopicFacts::is_on_legacy_brokers) {
-        Idempotence::Off
-    } else {
-        Idempotence::On
-    }
 }
 
 /// Returns the shard's source partitions in layout order.

@@ -11,9 +11,9 @@ use tidewire_copy::{
 };
 use tidewire_delivery::facts::{ASSUMED_MESSAGE_BYTES, TopicFacts};
 use tidewire_delivery::startup::{PinPolicy, StartupFact, StreamStart};
-use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::{AclOperation, KafkaAdmin};
-use tidewire_shared::documents::spec::{BadCopyRecord, KafkaStart, KafkaTask, TopicRule};
+use tidewire_kafka::{Idempotence, KafkaSettings};
+use tidewire_shared::documents::spec::{BadCopyRecord, Delivery, KafkaStart, KafkaTask, TopicRule};
 use tidewire_shared::{ClusterId, Fault, KafkaPosition, NodeName, ShardRank, TaskId, counted};
 
 use super::admission::producer_capacity;
@@ -23,15 +23,14 @@ use super::listing::TopicListing;
 use super::pipeline::CopyShard;
 use super::positions::final_positions;
 use super::prepare::{
-    Findings, Preparation, ShardContext, existing, idempotence_for, partitions_of,
-    target_partitions,
+    Findings, Preparation, ShardContext, existing, partitions_of, target_partitions,
 };
 use super::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::assignment::{RetiredShard, ShardAssignment};
 use crate::runtime::blocking::blocking;
 use crate::runtime::startup::RouteStartup;
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
+use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, idempotence_for};
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::runtime::writers::OwnerCheck;
 
@@ -327,7 +326,15 @@ impl RouteStartup for KafkaStartup<'_> {
         });
         let described = described.await?;
 
-        self.target.idempotence = idempotence_for(&described, self.task.delivery);
+        // Without a topic, the brokers' release is unknown, unless the task's transactions show
+        // that it is at least 0.11.
+        let is_release_unknown =
+            described.is_empty() && self.task.delivery == Delivery::AtLeastOnce;
+        self.target.idempotence = if is_release_unknown {
+            Idempotence::Off
+        } else {
+            idempotence_for(existing(&described))
+        };
         let dead_letter_limit = self.dead_letter_limit().await?;
         let limits = existing(&described).map(TopicFacts::max_batch_bytes);
         if self.target.fit_batches(limits.chain(dead_letter_limit)) {

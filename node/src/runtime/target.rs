@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::{PinPolicy, PositionEntry, SourcePosition, TopicPin};
 use tidewire_delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_kafka::{
@@ -504,6 +505,24 @@ impl Drop for TargetSide {
             self.spare.put(producer, self.producer_origin());
         }
     }
+}
+
+/// Returns the idempotence that a producer for these topics must have.
+pub(crate) fn idempotence_for<'t>(mut topics: impl Iterator<Item = &'t TopicFacts>) -> Idempotence {
+    if topics.any(TopicFacts::is_on_legacy_brokers) { Idempotence::Off } else { Idempotence::On }
+}
+
+/// Returns whether a running pipeline has to replace its producer in order to write to `new` topics.
+pub(crate) fn needs_other_producer(
+    settings: &KafkaSettings,
+    idempotence: Idempotence,
+    new: &[(String, Option<TopicFacts>)],
+) -> bool {
+    let existing = || new.iter().flat_map(|(_, facts)| facts);
+    let limits = existing().map(TopicFacts::max_batch_bytes);
+    let needs_smaller_batches = settings.clone().fit_batches(limits, Duration::ZERO);
+    needs_smaller_batches
+        || (existing().next().is_some() && idempotence_for(existing()) != idempotence)
 }
 
 /// Decodes a position record stored by the coordinators. Returns `None` if it is empty.

@@ -36,7 +36,7 @@ pub use page_order::PageOrder;
 pub use roster::{TableRoster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{AutomaticRepairs, StatusBoard, UnpublishedTable};
 
-pub(crate) use changelogs::Changelogs;
+pub(crate) use changelogs::ChangelogSelection;
 pub(crate) use gaps::AcceptedGaps;
 pub(crate) use layout::{SentColumns, layout_hash};
 pub(crate) use merger::{ChunkMerger, RepairRecord};

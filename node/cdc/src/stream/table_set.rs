@@ -21,7 +21,7 @@ pub use self::changes::TableSetChanges;
 pub(crate) use self::queue::TableSetQueue;
 use super::catalog::compare_rule;
 use super::encode::TopicLimits;
-use super::snapshot::{AcceptedGaps, Changelogs, TableRoster, TaskTable, UnpublishedTable};
+use super::snapshot::{AcceptedGaps, ChangelogSelection, TableRoster, TaskTable, UnpublishedTable};
 use crate::replication::publish::PublicationPlan;
 use crate::tables::table_rules::{TableRule, TaskTables};
 use crate::tables::table_state::{RestrictionChange, TableEvent, TableStates};
@@ -193,7 +193,7 @@ impl TableSet {
         let adopted = topics.iter().filter(|topic| {
             topic.adopted.as_ref().is_some_and(|ends| !ends.first_offsets.is_empty())
         });
-        let changelogs = Changelogs {
+        let changelogs = ChangelogSelection {
             snapshot: self.settings.snapshot,
             eligible: &self.changelogs,
             before: &before,

@@ -20,7 +20,7 @@ use super::set::Publication;
 
 /// The changes that bring the publications in line with their plans.
 #[derive(Default)]
-pub(crate) struct Alignment {
+pub(crate) struct PublicationAlignment {
     changes: Vec<PublicationChange>,
     /// The error of an essential table that is unsafe to publish. It is reported after the changes.
     fault: Option<Fault>,
@@ -28,7 +28,7 @@ pub(crate) struct Alignment {
     to_defer: Vec<UnpublishedTable>,
 }
 
-impl Alignment {
+impl PublicationAlignment {
     pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
@@ -51,16 +51,19 @@ impl SourceObjects {
     }
 
     /// Defers the tables that cannot be published, and returns the changes for the others.
-    pub(crate) async fn plan_alignment(&mut self, sql: &mut Sql) -> Result<Alignment, Fault> {
+    pub(crate) async fn plan_alignment(
+        &mut self,
+        sql: &mut Sql,
+    ) -> Result<PublicationAlignment, Fault> {
         let started = self.publications.list.first().is_some_and(|first| first.observed.is_some());
         if !self.publications.managed || !started || self.publications.is_unchanged() {
-            return Ok(Alignment::default());
+            return Ok(PublicationAlignment::default());
         }
 
         self.defer_blocked_tables(sql).await?;
         loop {
             self.publications.omit_unused_publication();
-            let mut alignment = Alignment::default();
+            let mut alignment = PublicationAlignment::default();
             if !self.publications.is_unchanged() {
                 for publication in &self.publications.list {
                     self.plan_change(sql, publication, &mut alignment).await?;
@@ -78,7 +81,7 @@ impl SourceObjects {
         &self,
         sql: &mut Sql,
         publication: &Publication,
-        alignment: &mut Alignment,
+        alignment: &mut PublicationAlignment,
     ) -> Result<(), Fault> {
         let Publication { name, plan, observed, .. } = publication;
         let Some(current) = CurrentPublication::read(sql, observed.as_ref(), plan).await? else {
@@ -136,7 +139,7 @@ impl SourceObjects {
     pub(crate) async fn apply_alignment(
         &mut self,
         sql: &Sql,
-        alignment: &Alignment,
+        alignment: &PublicationAlignment,
     ) -> Result<bool, Fault> {
         if !alignment.is_empty()
             && let Err(fault) = self.publications.apply(sql, &alignment.changes).await
@@ -150,7 +153,10 @@ impl SourceObjects {
     }
 
     /// Returns the names of the tables that are published once `alignment` has been applied.
-    pub(crate) fn published_after(&self, alignment: &Alignment) -> HashMap<TableOid, TableName> {
+    pub(crate) fn published_after(
+        &self,
+        alignment: &PublicationAlignment,
+    ) -> HashMap<TableOid, TableName> {
         let mut published = self.publications.published();
         for change in &alignment.changes {
             let dropped: BTreeSet<_> = change.dropped().iter().collect();

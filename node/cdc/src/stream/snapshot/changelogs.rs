@@ -13,7 +13,7 @@ use crate::tables::table_state::{TableEvent, TableStates};
 
 /// What is known about the changelogs of some tables.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Changelogs<'a> {
+pub(crate) struct ChangelogSelection<'a> {
     /// The task's settings.
     pub(crate) snapshot: Snapshot,
     /// The tables to which [a changelog applies](crate::tables::changelog::applies).
@@ -26,7 +26,7 @@ pub(crate) struct Changelogs<'a> {
     pub(crate) adopted_topics: &'a BTreeSet<&'a str>,
 }
 
-impl Changelogs<'_> {
+impl ChangelogSelection<'_> {
     /// Updates a state in which `tables` have joined.
     pub(crate) fn update(&self, tables: &[TaskTable], state: &mut TableStates) {
         for table in tables {

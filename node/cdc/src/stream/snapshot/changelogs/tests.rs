@@ -24,7 +24,7 @@ fn start(before: &TableStates, events: &[TableEvent<'_>], topic_name: &str) -> T
         is_outbox: false,
         keys: Vec::new(),
     };
-    let changelogs = Changelogs {
+    let changelogs = ChangelogSelection {
         snapshot: Snapshot { method: SnapshotMethod::Auto, ..Snapshot::default() },
         eligible: &[TABLE].into(),
         before,
