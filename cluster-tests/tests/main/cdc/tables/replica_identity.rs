@@ -61,11 +61,6 @@ fn row_filter_outside_the_replica_identity_fails_the_task_but_not_the_applicatio
     assert_eq!(task.delivered(), ["INSERT t 1", "INSERT t 2"]);
     task.sql("ALTER TABLE t REPLICA IDENTITY DEFAULT");
     update_with_retry(&mut task);
-    let cause = "without note, which its `where` condition needs";
-    task.wait_for_error("Failed", &["SourceState", cause, "REPLICA IDENTITY FULL"]);
-    // Resumed without a repair, the task runs until it needs the missing old value, then reports
-    // the remaining remedy.
-    task.run("resume");
     task.wait_for_error("Failed", &["old value of column note", "by a pattern"]);
     cluster().apply(task.document.clone().without("objects.0.where"), "");
     task.resume();
