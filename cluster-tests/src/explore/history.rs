@@ -1,5 +1,6 @@
 //! Draws a history. A statement that does not apply to its table fails, and so has no effect.
 
+mod listed;
 mod vault;
 
 use rand::rngs::StdRng;
@@ -154,6 +155,7 @@ const ACTIONS: &[(Action, u32)] = &[
     (Action::Write, 30),
     (Action::LargeRow, 2),
     (Action::Ddl, 30),
+    (Action::ListedDdl, 8),
     (Action::VaultDdl, 14),
     (Action::Replacement, 3),
     (Action::Rebuild, 4),
@@ -184,6 +186,7 @@ enum Action {
     Write,
     LargeRow,
     Ddl,
+    ListedDdl,
     VaultDdl,
     Replacement,
     Rebuild,
@@ -231,6 +234,10 @@ impl Script {
             script.push(Verb::CompactingBrokers, None, "");
         }
         let sides = &SIDES[..random.random_range(1..=2)];
+        // Both tasks have the same document, and no two databases use the same name.
+        if sides.len() == 1 && Settings::of(&script, "").unwrap().can_repair_tables() {
+            script.push(Verb::Set, None, listed::ENTRY);
+        }
         let settings = Settings::of(&script, "").unwrap();
         let has_chinese_names = random.random();
         let mut history = History { random, script, settings, side: Side::A, has_chinese_names };
@@ -262,6 +269,9 @@ impl History {
         let second = if self.random.random_ratio(1, 5) { KEYLESS } else { "$create" };
         for (table, definition) in [(&t, "$create"), (&u, second), (&p, PARTITIONED)] {
             self.sql(&format!("{definition}; {MARK}"), table);
+        }
+        if self.settings.has_listed_table() {
+            self.create_listed();
         }
         if self.settings.has_vault() {
             self.create_vault();
@@ -353,6 +363,8 @@ impl History {
                 let ddl = self.choose(DDL);
                 self.sql(ddl, &table);
             }
+            Action::ListedDdl if !self.settings.has_listed_table() => {}
+            Action::ListedDdl => self.change_listed(),
             Action::VaultDdl | Action::Replacement | Action::Rebuild | Action::SchemaRename
                 if !self.settings.has_vault() => {}
             Action::VaultDdl => self.change_vault(&table),

@@ -293,7 +293,7 @@ impl<'e> Run<'e> {
             let partitions = self.kafka.end_offsets(&topic)?.written.len();
             self.kafka.set_partitions(&topic, u32::try_from(partitions)? + 1)?;
         }
-        let can_continue = self.settings.can_lose_a_topic()
+        let can_continue = self.settings.can_repair_tables()
             && self.read_tables()?.values().flatten().all(|table| table.has_key);
         if verb == Verb::DeleteTopic && (can_continue || self.settings.accepts_new_topics()) {
             self.kafka.delete_topic(&topic)?;

@@ -125,12 +125,17 @@ impl Settings {
         self.document["source"]["onSlotLoss"] == "repair"
     }
 
-    /// Whether other tables continue after the topic of any tables with keys is deleted.
-    pub(super) fn can_lose_a_topic(&self) -> bool {
+    /// Whether a repair can restore any table with a key, so that the other tables continue if it
+    /// or its topic is lost.
+    pub(super) fn can_repair_tables(&self) -> bool {
         self.is_exactly_once()
             && self.document["atomic"] != true
             && self.delivers("delete")
             && !self.is_flattened()
+    }
+
+    pub(super) fn has_listed_table(&self) -> bool {
+        self.rule()["tables"][1].is_string()
     }
 
     pub(super) fn has_initial_snapshot(&self) -> bool {
