@@ -55,9 +55,13 @@ pub(super) fn join_with_a_large_row(run: &Run<'_>) -> Result<()> {
 fn with_topic_per_table<'a>(run: &'a Run<'a>, schema: &str, lines: &str) -> Result<Fixture<'a>> {
     let mut fixture = Fixture::new(run)?;
     fixture.client.batch_execute(schema)?;
-    let objects =
-        format!("objects.0: {{tables: ['public.?'], topic: '{}.public.{{table}}'}}", run.name);
-    let document = fixture.document(&format!("{objects}\nsnapshot.mode: initial\n{lines}"))?;
+    let document = fixture.document(&format!(
+        "objects.0.tables: ['public.?']
+         objects.0.topic: '{}.public.{{table}}'
+         snapshot.mode: initial
+         {lines}",
+        run.name
+    ))?;
     run.repeat(|| run.start(&document))?;
     run.repeat(|| run.catch_up())?;
     Ok(fixture)
