@@ -10,6 +10,7 @@ mod source;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::join;
 use parts::CdcPipelineBuilder;
 pub(crate) use rewind::{RepositionGoal, StoppedCdcShard};
 use source::SourceSide;
@@ -138,7 +139,6 @@ impl RouteStartup for PostgresStartup<'_> {
     ) -> Result<StartupFact<PgPosition>, Fault> {
         let pinned = self.target.pins.iter().map(|pin| &pin.name);
         let topic_names = TopicNames::resume(self.task, stored_position.as_ref(), pinned);
-        let upgraded = self.source.resolve(topic_names).await?;
         let mut resolver = TopicResolver {
             settings: self.target.settings.clone(),
             pins: self.target.pins.clone(),
@@ -148,7 +148,10 @@ impl RouteStartup for PostgresStartup<'_> {
             startup: Some(self.target.progress.clone()),
             state: self.state.clone(),
         };
-        let mut topics = resolver.resolve(self.source.objects()).await?;
+        let (upgraded, unchanged) =
+            join(self.source.resolve(topic_names), resolver.unchanged_topics()).await;
+        let upgraded = upgraded?;
+        let mut topics = resolver.resolve(self.source.objects(), unchanged?).await?;
         self.target.provenance.topics.clone_from(&resolver.adopted);
 
         let described = std::mem::take(&mut topics.described);

@@ -34,6 +34,7 @@ use self::catalog::CatalogMonitor;
 use self::idle_catalog::PollInputs;
 pub(crate) use self::link::{StreamNeed, TableSetLink, TableSetOutlet};
 use self::problems::TableProblems;
+use self::topic_request::UnchangedTopics;
 pub(crate) use self::topics::{ResolvedTopics, TopicDemand, TopicResolver, policy};
 use self::wake::{RoundKind, RoundTimer};
 use super::backfill::{TrackerLink, flush_wal};
@@ -253,7 +254,7 @@ impl TableOwner {
             // change of a new table on. Their error does not keep the table from being published,
             // so that the WAL retains its changes.
             let names = self.objects.published_after(&alignment);
-            let next = match self.topics.resolve(&self.objects).await {
+            let next = match self.topics.resolve(&self.objects, UnchangedTopics::default()).await {
                 Ok(topics) => Ok((self.objects.streamed_set(sql, &topics, names).await?, topics)),
                 Err(fault) => Err(fault),
             };

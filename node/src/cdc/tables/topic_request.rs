@@ -38,13 +38,41 @@ pub(super) struct TopicReport {
     pub(super) foreign: BTreeMap<String, Fault>,
 }
 
+/// The descriptions of pinned topics that still have their IDs and partition counts.
+#[derive(Default)]
+pub(crate) struct UnchangedTopics(BTreeMap<String, TopicFacts>);
+
+impl UnchangedTopics {
+    /// Finds them among `pins`. The other topics, and their errors, are left to a [`TopicRequest`].
+    pub(super) fn find(settings: &KafkaSettings, pins: &[TopicPin]) -> Result<Self, Fault> {
+        let names: Vec<_> = pins.iter().map(|pin| pin.name.as_str()).collect();
+        let responses = KafkaAdmin::new(settings)?.describe(&names, REQUEST_TIMEOUT)?;
+
+        let mut unchanged = BTreeMap::new();
+        for (pin, (name, response)) in pins.iter().zip(responses) {
+            if let Ok(Some(facts)) = response
+                && pin.difference((facts.id, facts.partitions)).is_none()
+            {
+                unchanged.insert(name, facts);
+            }
+        }
+        Ok(Self(unchanged))
+    }
+}
+
 impl TopicRequest {
-    /// Describes the needed and the retired topics.
-    pub(super) fn run(&self, settings: &KafkaSettings) -> Result<TopicReport, Fault> {
+    /// Describes the needed and the retired topics, apart from those that are `unchanged`.
+    pub(super) fn run(
+        &self,
+        settings: &KafkaSettings,
+        unchanged: UnchangedTopics,
+    ) -> Result<TopicReport, Fault> {
         let topics = &KafkaAdmin::new(settings)?;
-        let needed = self.needed.iter().map(String::as_str);
+        let is_unknown = |name: &&str| !unchanged.0.contains_key(*name);
+        let needed = self.needed.iter().map(String::as_str).filter(is_unknown);
+        let retired = self.retired.iter().map(String::as_str).filter(is_unknown);
+        let names: Vec<_> = needed.clone().chain(retired).collect();
         let pinned: BTreeSet<_> = self.pins.iter().map(|pin| pin.name.as_str()).collect();
-        let names: Vec<_> = needed.clone().chain(self.retired.iter().map(String::as_str)).collect();
         // A deleted topic that the task has written to is recreated only if the task accepts topic
         // changes.
         let recreate = self.task.target.on_topic_change == TopicChange::Accept;
@@ -65,10 +93,11 @@ impl TopicRequest {
         };
 
         // A broker that has just started may have stale topic metadata.
-        let responses = topics.retry_if_stale(
+        let mut responses = topics.retry_if_stale(
             || self.describe(topics, &names, &creatable),
             |responses| may_be_stale(responses, &self.needed, &self.pins),
         )?;
+        responses.extend(unchanged.0.into_iter().map(|(name, facts)| (name, Ok(Some(facts)))));
         Ok(TopicReport { responses, adopted, foreign })
     }
 

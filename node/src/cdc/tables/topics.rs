@@ -21,7 +21,9 @@ use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::size_limits;
-use super::topic_request::{TopicReport, TopicRequest, TopicResponse, is_permanent};
+use super::topic_request::{
+    TopicReport, TopicRequest, TopicResponse, UnchangedTopics, is_permanent,
+};
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::state::CdcState;
 use crate::runtime::blocking::blocking;
@@ -74,6 +76,13 @@ pub(crate) struct ResolvedTopics {
 }
 
 impl TopicResolver {
+    /// Describes the pinned topics. This needs no plan, so a startup does it while it lists the
+    /// source.
+    pub(crate) async fn unchanged_topics(&self) -> Result<UnchangedTopics, Fault> {
+        let (settings, pins) = (self.settings.clone(), self.pins.clone());
+        blocking(move || UnchangedTopics::find(&settings, &pins)).await
+    }
+
     /// Describes the topics that the planned tables and the stream need and that are not in use
     /// yet, and creates missing ones if the task is configured to.
     ///
@@ -82,6 +91,7 @@ impl TopicResolver {
     pub(crate) async fn resolve(
         &mut self,
         objects: &SourceObjects,
+        unchanged: UnchangedTopics,
     ) -> Result<ResolvedTopics, Fault> {
         let task = objects.task();
         let mut rules = objects.tables().clone();
@@ -99,7 +109,8 @@ impl TopicResolver {
         let request = self.request(objects, &rules, &unneeded, &compactable);
         let mut described = Vec::new();
         if !request.needed.is_empty() || !request.retired.is_empty() {
-            described = self.describe(request, objects, &mut rules, &mut missing).await?;
+            described =
+                self.describe(request, unchanged, objects, &mut rules, &mut missing).await?;
         }
         rules.remove_topics(missing.keys().cloned().collect(), &unneeded);
 
@@ -221,6 +232,7 @@ impl TopicResolver {
     async fn describe(
         &mut self,
         request: TopicRequest,
+        unchanged: UnchangedTopics,
         objects: &SourceObjects,
         rules: &mut TaskTables,
         missing: &mut BTreeMap<String, Fault>,
@@ -228,7 +240,8 @@ impl TopicResolver {
         let task = objects.task();
         let settings = self.settings.clone();
         let (request, TopicReport { responses, adopted, foreign }) =
-            blocking(move || request.run(&settings).map(|report| (request, report))).await?;
+            blocking(move || request.run(&settings, unchanged).map(|report| (request, report)))
+                .await?;
         self.adopted.extend(adopted);
         missing.extend(foreign);
         missing.extend(self.lost_topics(objects, rules, &request, &responses));
