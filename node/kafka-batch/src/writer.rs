@@ -44,6 +44,8 @@ const MAX_QUEUE_BYTES: u64 = 32 << 20;
 /// The number of newly queued bytes at which the I/O thread is woken. Waiting for this many bytes
 /// lets one request hold batches of several partitions.
 const WAKE_BYTES: usize = 256 << 10;
+/// How long a delivery is awaited between two checks that it is still wanted.
+const DELIVERY_STEP: Duration = Duration::from_secs(1);
 /// Timeout for aborting a transaction that cannot be committed.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a caller that waits for the transaction coordinator checks whether the result is still
@@ -320,8 +322,19 @@ impl TransactionalClient for BatchProducer {
         self.wait(timeout, |state| state.queue.records() == 0)
     }
 
-    fn wait_for_delivery(&mut self, timeout: Duration) -> Result<(), Fault> {
-        self.flush(timeout)?;
+    fn wait_for_delivery(
+        &mut self,
+        timeout: Duration,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<(), Fault> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            self.flush(deadline.saturating_duration_since(Instant::now()).min(DELIVERY_STEP))?;
+            if self.outstanding() == 0 || Instant::now() >= deadline || !is_wanted() {
+                break;
+            }
+        }
+
         match self.outstanding() {
             0 => self.shared.check(),
             records => Err(self.shared.timed_out(format!(
@@ -340,7 +353,7 @@ impl TransactionalClient for BatchProducer {
         if let Err(fault) = self
             .lifecycle
             .expect(ProducerPhase::InTransaction)
-            .and_then(|()| self.wait_for_delivery(timeout))
+            .and_then(|()| self.wait_for_delivery(timeout, &|| true))
         {
             let aborted = self.abort(ABORT_TIMEOUT);
             tracing::debug!(?aborted, "the transaction cannot commit");

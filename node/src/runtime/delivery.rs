@@ -254,7 +254,7 @@ impl TransactionWriter {
     /// progress so far, and the result is its updated value.
     fn wait_for_capacity(&mut self, stalled: Duration) -> Result<Duration, Fault> {
         // If the next pipeline needs the producer, finish the batch so that it can be committed.
-        let is_abandoned = self.kill.is_tripped() && !self.sink.is_needed_after(&self.kill, false);
+        let is_abandoned = self.kill.is_tripped() && !self.sink.is_needed_after(false);
         if stalled >= STALL_TIMEOUT || is_abandoned {
             let message = format!("is full and has made no progress for {} s", stalled.as_secs());
             return Err(Fault::new(FaultKind::TargetBusy, "producer queue", message).remedy(
@@ -351,7 +351,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
     /// `is_intact` is false after an error of the delivery itself.
     pub(super) fn close(mut self, is_intact: bool) {
         if is_intact
-            && self.writer.sink.is_needed_after(&self.writer.kill, self.writer.is_committed())
+            && self.writer.sink.is_needed_after(self.writer.is_committed())
             && self.commit_before_restart()
         {
             return self.writer.sink.keep_producer();

@@ -18,7 +18,6 @@ use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::kill::KillSwitch;
 use super::positions::{SealedPosition, StoredPosition};
 use super::target::SinkTopic;
 
@@ -201,9 +200,9 @@ impl Sink {
     }
 
     /// Whether the attempt after this stopped pipeline may need the producer.
-    pub(super) fn is_needed_after(&self, kill: &KillSwitch, is_committed: bool) -> bool {
+    pub(super) fn is_needed_after(&self, is_committed: bool) -> bool {
         match self {
-            Self::Fenced(sink) => sink.is_needed_after(kill, is_committed),
+            Self::Fenced(sink) => sink.is_needed_after(is_committed),
             Self::Leased(_) => false,
         }
     }

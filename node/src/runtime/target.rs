@@ -410,7 +410,7 @@ impl TargetSide {
         telemetry.status.set_resumed_as_of(self.as_of);
         match delivery {
             Delivery::ExactlyOnce => {
-                self.fenced_sink(serial, topics, telemetry, lease).map(Sink::Fenced)
+                self.fenced_sink(serial, topics, telemetry, lease, kill).map(Sink::Fenced)
             }
             Delivery::AtLeastOnce => {
                 let producer = self.plain_producer(topics).await?;
@@ -465,6 +465,7 @@ impl TargetSide {
         topics: &[SinkTopic],
         telemetry: &ShardTelemetry,
         lease: Lease,
+        kill: &KillSwitch,
     ) -> Result<Box<FencedSink>, Fault> {
         self.report_claim(serial, telemetry);
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
@@ -479,6 +480,7 @@ impl TargetSide {
             positions,
             telemetry: telemetry.clone(),
             lease,
+            kill: kill.clone(),
             origin: self.producer_origin(),
             spare: self.spare.clone(),
         }))

@@ -221,12 +221,17 @@ pub trait TransactionalClient: Debug + Send + Sync {
     /// The error of the first failed delivery.
     fn flush(&mut self, timeout: Duration) -> Result<(), Fault>;
 
-    /// Like [`Self::flush`], but fails unless all records were delivered.
+    /// Like [`Self::flush`], but fails unless all records were delivered. Gives up before `timeout`
+    /// if that takes long and `is_wanted` no longer holds.
     ///
     /// # Errors
     ///
     /// The error of the first failed delivery, or of the transaction. `TargetBusy` after `timeout`.
-    fn wait_for_delivery(&mut self, timeout: Duration) -> Result<(), Fault>;
+    fn wait_for_delivery(
+        &mut self,
+        timeout: Duration,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<(), Fault>;
 
     /// Returns the queue of undelivered records.
     fn queue(&self) -> &dyn QueueStatus;

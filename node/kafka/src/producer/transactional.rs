@@ -278,8 +278,15 @@ impl TransactionalClient for TransactionalProducer {
         self.check_deliveries()
     }
 
-    fn wait_for_delivery(&mut self, timeout: Duration) -> Result<(), Fault> {
-        let flushed = self.retry_call(timeout, |_, timeout| self.flush_for_commit(timeout));
+    fn wait_for_delivery(
+        &mut self,
+        timeout: Duration,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<(), Fault> {
+        let flushed = self.retry_call(timeout, |_, timeout| {
+            let flushed = self.flush_for_commit(timeout);
+            flushed.map_err(|call| CallError { retriable: call.retriable && is_wanted(), ..call })
+        });
         self.check_deliveries()?;
         flushed.map_err(|call| self.fault(&call))
     }

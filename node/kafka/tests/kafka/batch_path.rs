@@ -164,7 +164,7 @@ fn unanswered_end_txn_is_not_repeated() {
     assert!(commit(&mut first, &topic, &["first"]).is_err() && first.is_unusable());
     let mut second = batch_producer(&settings(kafka), &id);
     send(&mut second, &topic, &["second"]);
-    second.wait_for_delivery(REQUEST_TIMEOUT).expect("delivered");
+    second.wait_for_delivery(REQUEST_TIMEOUT, &|| true).expect("delivered");
     assert_eq!(
         proxy.wait_events(earlier + 1, REQUEST_TIMEOUT).expect("forwarded")[earlier].repeated,
         0
@@ -200,7 +200,7 @@ fn producers_of_both_paths_fence_and_continue_each_other() {
             assert_eq!(commit(&mut *producer, &topic, &["a", "b"]), Ok(()));
         }
         send(&mut *producer, &topic, &["aborted"]);
-        producer.wait_for_delivery(REQUEST_TIMEOUT).expect("delivered");
+        producer.wait_for_delivery(REQUEST_TIMEOUT, &|| true).expect("delivered");
         previous = Some(producer);
     }
     batch_producer(&settings(kafka), &id);

@@ -44,6 +44,8 @@ struct Topic {
     uncommitted: Vec<String>,
     committed: Vec<String>,
     refusals: u32,
+    is_unreachable: bool,
+    is_awaited: bool,
 }
 
 #[derive(Debug)]
@@ -102,7 +104,18 @@ impl TransactionalClient for FakeProducer {
         Ok(())
     }
 
-    fn wait_for_delivery(&mut self, _: Duration) -> Result<(), Fault> {
+    fn wait_for_delivery(
+        &mut self,
+        _: Duration,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<(), Fault> {
+        self.0.lock().unwrap().is_awaited = true;
+        while self.0.lock().unwrap().is_unreachable {
+            if !is_wanted() {
+                return Err(fault(FaultKind::TargetBusy));
+            }
+            std::thread::yield_now();
+        }
         Ok(())
     }
 
@@ -243,9 +256,9 @@ impl Shard {
         let telemetry =
             ShardTelemetry::new("orders".parse().unwrap(), ShardReport::initial(id, Epoch(1)), log);
         let (topic, spare) = (Arc::default(), SpareProducer::default());
-        let sink = sink(FakeProducer(Arc::clone(&topic)), &telemetry, &spare);
-
         let kill = KillSwitch::new();
+        let sink = sink(FakeProducer(Arc::clone(&topic)), &telemetry, &spare, &kill);
+
         let pipeline = Pipeline::new(kill.clone());
         let route_writer = ScriptedWriter { topic: Arc::clone(&topic), kill, telemetry };
         let throttle = ShardThrottle::new(&Limits::default(), 1);
@@ -282,7 +295,12 @@ impl Shard {
     }
 }
 
-fn sink(mut producer: FakeProducer, telemetry: &ShardTelemetry, spare: &SpareProducer) -> Sink {
+fn sink(
+    mut producer: FakeProducer,
+    telemetry: &ShardTelemetry,
+    spare: &SpareProducer,
+    kill: &KillSwitch,
+) -> Sink {
     let positions = PositionWriter {
         topic: producer.topic("positions"),
         topic_id: TopicId::UNKNOWN,
@@ -305,6 +323,7 @@ fn sink(mut producer: FakeProducer, telemetry: &ShardTelemetry, spare: &SparePro
         positions,
         telemetry: telemetry.clone(),
         lease: Lease::default(),
+        kill: kill.clone(),
         origin: ProducerOrigin { settings, path: DataPath::Batch },
         spare: spare.clone(),
     }))
@@ -339,6 +358,18 @@ async fn stop_does_not_wait_for_a_full_queue() {
     let stop = Step::End(PipelineExit::Stopped);
     let batch = vec![Step::Send("a"), Step::FillQueue(u32::MAX), stop, Step::Send("b")];
     assert_eq!(Shard::start().end_with(batch).await, ending(PipelineExit::Stopped, &[], false));
+}
+
+#[tokio::test]
+async fn stop_aborts_a_commit_that_waits_for_the_brokers() {
+    let shard = Shard::start();
+    shard.topic.lock().unwrap().is_unreachable = true;
+    assert!(shard.batches.send(vec![Step::Send("a")]).await.is_ok());
+    shard.until(|topic| topic.is_awaited).await;
+
+    assert_eq!(shard.pipeline.join().await, PipelineExit::Stopped);
+    let topic = shard.topic.lock().unwrap();
+    assert!(topic.committed.is_empty() && topic.uncommitted.is_empty(), "{topic:?}");
 }
 
 #[tokio::test]

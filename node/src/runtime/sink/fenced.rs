@@ -33,6 +33,7 @@ pub(crate) struct FencedSink {
     pub(crate) positions: PositionWriter,
     pub(crate) telemetry: ShardTelemetry,
     pub(crate) lease: Lease,
+    pub(crate) kill: KillSwitch,
     pub(in crate::runtime) origin: ProducerOrigin,
     pub(crate) spare: SpareProducer,
 }
@@ -45,8 +46,11 @@ impl FencedSink {
             .ok_or_else(|| Fault::new(FaultKind::Internal, "record", "has no topic"))
     }
 
+    /// A shard that was stopped does not wait for brokers that are down. It would otherwise commit
+    /// once they are back, although its document may by then hide those records.
     pub(super) fn wait_for_delivery(&mut self) -> Result<(), Fault> {
-        self.producer.wait_for_delivery(TIMING.commit_timeout)
+        let is_wanted = || self.kill.exit() != Some(PipelineExit::Stopped);
+        self.producer.wait_for_delivery(TIMING.commit_timeout, &is_wanted)
     }
 
     pub(super) fn commit<P: StoredPosition>(
@@ -66,8 +70,8 @@ impl FencedSink {
     /// Returns whether the next attempt may need the producer: the pipeline has stopped for a
     /// reason that leaves its output valid, and the restart may find no coordinator. A source can
     /// stay down for longer than the quorum lasts.
-    pub(super) fn is_needed_after(&self, kill: &KillSwitch, is_committed: bool) -> bool {
-        match kill.exit() {
+    pub(super) fn is_needed_after(&self, is_committed: bool) -> bool {
+        match self.kill.exit() {
             Some(PipelineExit::Failed(fault)) => {
                 matches!(fault.kind, FaultKind::SourceUnreachable | FaultKind::SourceBusy)
             }
