@@ -15,6 +15,10 @@ use crate::copy::ViewedTopic;
 use crate::explore::servers::RunServers;
 use crate::servers::{Broker, wait_for_markers};
 
+/// The function exists from PostgreSQL 15.
+const FLUSH_STATISTICS: &str = "DO $$ BEGIN PERFORM pg_stat_force_next_flush();
+    EXCEPTION WHEN undefined_function THEN NULL; END $$";
+
 /// The numbers of the tables or topics. No drawn script damages the last one.
 pub(super) const OBJECTS: RangeInclusive<u32> = 1..=5;
 /// The rows or records of one write.
@@ -87,7 +91,7 @@ impl<'e> Victim<'e> {
                 "INSERT INTO t_{object} (n) SELECT 0 FROM generate_series(1, {ROWS});
                  UPDATE t_{object} SET n = 1 WHERE id % {ROWS} = 1 AND n = 0;
                  DELETE FROM t_{object} WHERE id % {ROWS} = 2;
-                 SELECT pg_stat_force_next_flush()"
+                 {FLUSH_STATISTICS}"
             ))?);
         }
         let records = (0..ROWS).map(|number| ProducerRecord {
