@@ -22,8 +22,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 const VISIBILITY_DELAY: Duration = Duration::from_millis(100);
 /// How long a probe may take. A round then finds out what is wrong with the connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// After a round, no probe starts for this many times the round's duration. That bounds the load on
-/// a source that creates tables all the time.
+/// After a round that was needed, no probe starts for this many times the round's duration. That
+/// bounds the load on a source that creates tables all the time.
 const PAUSES_PER_ROUND: u32 = 2;
 /// The pause after a round that was needed and has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -107,7 +107,9 @@ impl RoundTimer {
         if kind == RoundKind::Observation {
             return;
         }
-        self.probe_at = now + self.begun_at.elapsed() * PAUSES_PER_ROUND;
+        if kind == RoundKind::Needed {
+            self.probe_at = now + self.begun_at.elapsed() * PAUSES_PER_ROUND;
+        }
         if kind == RoundKind::Needed && !has_succeeded {
             self.poll_kind = RoundKind::Needed;
             self.poll_at = now + RETRY_INTERVAL;
