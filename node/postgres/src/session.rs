@@ -26,7 +26,7 @@ pub(crate) const PINNED: [(&str, &str); 7] = [
 /// override `DateStyle`. Turns off `transaction_timeout`, which would end a walsender in each
 /// attempt to send a large transaction. Gives a session on the Oracle port of IvorySQL the grammar
 /// of PostgreSQL. Makes PolarDB 11 list and send each partition under its own name, as PostgreSQL
-/// 11 does. Turns off JIT, because compiling a query on large catalogs takes longer than running it.
+/// 11 does. Turns off JIT, because compiling a catalog query takes longer than running it.
 ///
 /// This is a statement because servers reject unknown settings as startup options, and an
 /// option would hide the database's own `lc_monetary`. `pg_settings` omits some settings of

@@ -110,7 +110,9 @@ impl TableSelection {
         let mut left_out = Vec::new();
         if self.task.unpublishable_tables == UnpublishableTables::LeaveOut {
             left_out = Box::pin(left_out::remove(self, sql, publications, &mut listed)).await?;
-        } else if let Some(publication) = publications.first().filter(|_| !self.is_managed()) {
+        } else if !self.is_managed()
+            && let Some(publication) = publications.first()
+        {
             let published = publication.by_name();
             listed.retain(|table| published.contains_key(&table.name));
         }

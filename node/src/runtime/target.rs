@@ -514,7 +514,7 @@ pub(crate) fn idempotence_for<'t>(mut topics: impl Iterator<Item = &'t TopicFact
     if topics.any(TopicFacts::is_on_legacy_brokers) { Idempotence::Off } else { Idempotence::On }
 }
 
-/// Returns whether a running pipeline has to replace its producer in order to write to `new` topics.
+/// Returns whether a running pipeline has to replace its producer to write to `new` topics.
 pub(crate) fn needs_other_producer(
     settings: &KafkaSettings,
     idempotence: Idempotence,

@@ -79,7 +79,8 @@ impl TopicResolver {
     /// Describes the pinned topics. This needs no plan, so a startup does it while it lists the
     /// source.
     pub(crate) async fn unchanged_topics(&self) -> Result<UnchangedTopics, Fault> {
-        let (settings, pins) = (self.settings.clone(), self.pins.clone());
+        let settings = self.settings.clone();
+        let pins = self.pins.clone();
         blocking(move || UnchangedTopics::find(&settings, &pins)).await
     }
 
