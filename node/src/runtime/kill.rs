@@ -1,5 +1,6 @@
 //! The kill switch, which stops all parts of a pipeline and keeps the reason.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tidewire_shared::Fault;
@@ -15,6 +16,7 @@ pub(crate) struct KillSwitch(Arc<Signal>);
 struct Signal {
     exit: OnceLock<PipelineExit>,
     token: CancellationToken,
+    is_stopped: AtomicBool,
 }
 
 impl KillSwitch {
@@ -26,6 +28,18 @@ impl KillSwitch {
     pub(crate) fn end(&self, exit: PipelineExit) {
         self.0.exit.get_or_init(|| exit);
         self.0.token.cancel();
+    }
+
+    /// Ends the pipeline, and marks its uncommitted output as unwanted. The mark is also set if the
+    /// pipeline has already ended for another reason.
+    pub(crate) fn stop(&self) {
+        self.0.is_stopped.store(true, Ordering::Release);
+        self.end(PipelineExit::Stopped);
+    }
+
+    /// Whether [`Self::stop`] was called.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.0.is_stopped.load(Ordering::Acquire)
     }
 
     /// Ends the pipeline with an error.

@@ -181,7 +181,7 @@ mod tests {
         System::new().block_on(async {
             let pipeline = Pipeline::new(KillSwitch::new());
             start(&pipeline, &jobs).await;
-            pipeline.join().await
+            pipeline.join(std::future::pending()).await
         })
     }
 

@@ -105,11 +105,20 @@ impl Pipeline {
 
     /// Stops the pipeline, unless it has ended already. Waits until it can no longer write and all
     /// actors have stopped, and returns how it has ended.
-    pub(crate) async fn join(self) -> PipelineExit {
+    ///
+    /// A pipeline that has ended by itself may still wait for the brokers, to commit its output. It
+    /// gives that up once `stop` resolves.
+    pub(crate) async fn join(self, stop: impl Future<Output = ()>) -> PipelineExit {
         let Self { kill, close, writer, tasks, close_on_drop, .. } = self;
-        kill.end(PipelineExit::Stopped);
+        if !kill.is_tripped() {
+            kill.stop();
+        }
 
         writer.close();
+        tokio::select! {
+            () = writer.wait() => {}
+            () = stop => kill.stop(),
+        }
         writer.wait().await;
         close.await;
         drop(close_on_drop);

@@ -114,7 +114,7 @@ mod tests {
                 () = forward(&next, ()) => panic!("a stopped stage accepted a batch"),
                 () = pipeline.kill.tripped() => {}
             }
-            let exit = pipeline.join().await;
+            let exit = pipeline.join(std::future::pending()).await;
             assert!(matches!(exit, PipelineExit::Failed(fault) if fault.kind == FaultKind::Encode));
         });
     }

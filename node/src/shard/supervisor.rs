@@ -296,18 +296,18 @@ impl ShardSupervisor {
         };
         tokio::select! {
             () = pipeline.kill.tripped() => {}
-            () = finish => pipeline.kill.end(PipelineExit::Stopped),
+            () = finish => pipeline.kill.stop(),
         }
 
         let Some(PipelineExit::Failed(fault)) = pipeline.kill.exit() else {
-            return pipeline.join().await;
+            return pipeline.join(self.stop.cancelled()).await;
         };
         // Report the error now, because shutdown can wait about 30 s for unresponsive brokers.
         let fault = self.telemetry.status.with_blocking_cause(fault);
         if !self.stop.is_cancelled() {
             self.telemetry.status.set_retrying(self.explain(fault.clone()));
         }
-        pipeline.join().await;
+        pipeline.join(self.stop.cancelled()).await;
         PipelineExit::Failed(fault)
     }
 

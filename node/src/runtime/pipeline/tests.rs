@@ -27,7 +27,7 @@ fn exit_of(step: fn() -> PartResult) -> PipelineExit {
         );
         pipeline.spawn_repeating("read", &Arbiter::current(), Blocks(BlockingValue::new(step)));
         pipeline.kill.tripped().await;
-        pipeline.join().await
+        pipeline.join(std::future::pending()).await
     })
 }
 
@@ -73,7 +73,7 @@ fn writer_ends_before_the_close_step_and_that_before_the_source() {
         pipeline.close = Box::pin(async move { events.send("close").expect("listens") });
 
         pipeline.kill.restart(RestartReason::DeletedTopic);
-        pipeline.join().await
+        pipeline.join(std::future::pending()).await
     });
     assert_eq!(exit, PipelineExit::Restart(RestartReason::DeletedTopic));
     assert_eq!(Vec::from_iter(recorded.try_iter()), ["writer", "close", "source"]);

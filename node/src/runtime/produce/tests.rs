@@ -1,5 +1,6 @@
 //! Runs the produce actor between a scripted source and a producer without brokers.
 
+use std::future::{pending, ready};
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -286,7 +287,7 @@ impl Shard {
     async fn end_with(self, batch: Vec<Step>) -> Ending {
         assert!(self.batches.send(batch).await.is_ok());
         self.pipeline.kill.tripped().await;
-        let exit = self.pipeline.join().await;
+        let exit = self.pipeline.join(pending()).await;
 
         let topic = self.topic.lock().unwrap();
         assert!(topic.uncommitted.is_empty(), "a transaction is still open: {topic:?}");
@@ -367,9 +368,23 @@ async fn stop_aborts_a_commit_that_waits_for_the_brokers() {
     assert!(shard.batches.send(vec![Step::Send("a")]).await.is_ok());
     shard.until(|topic| topic.is_awaited).await;
 
-    assert_eq!(shard.pipeline.join().await, PipelineExit::Stopped);
+    assert_eq!(shard.pipeline.join(pending()).await, PipelineExit::Stopped);
     let topic = shard.topic.lock().unwrap();
     assert!(topic.committed.is_empty() && topic.uncommitted.is_empty(), "{topic:?}");
+}
+
+#[tokio::test]
+async fn stop_aborts_the_last_commit_of_a_pipeline_that_has_failed() {
+    let shard = Shard::start();
+    shard.topic.lock().unwrap().is_unreachable = true;
+    let lost = PipelineExit::Failed(fault(FaultKind::SourceUnreachable));
+    assert!(shard.batches.send(vec![Step::Send("a"), Step::End(lost.clone())]).await.is_ok());
+    shard.until(|topic| topic.is_awaited).await;
+
+    assert_eq!(shard.pipeline.join(ready(())).await, lost);
+    let topic = shard.topic.lock().unwrap();
+    assert!(topic.committed.is_empty() && topic.uncommitted.is_empty(), "{topic:?}");
+    assert!(shard.spare.take().is_none());
 }
 
 #[tokio::test]
@@ -389,7 +404,7 @@ async fn full_queue_holds_back_the_previous_stage() {
 
     shard.topic.lock().unwrap().refusals = 0;
     shard.until(|topic| topic.committed == ["a", "b"]).await;
-    shard.pipeline.join().await;
+    shard.pipeline.join(pending()).await;
 }
 
 /// Where a scripted part sends its batches.
@@ -473,7 +488,7 @@ fn source_ends_a_route_with_its_reason_after_a_commit() {
             shard.until(|topic| topic.committed == ["a"]).await;
             assert!(reads.send(Err(exit.clone())).await.is_ok());
             shard.pipeline.kill.tripped().await;
-            assert_eq!(shard.pipeline.join().await, exit);
+            assert_eq!(shard.pipeline.join(pending()).await, exit);
         });
     }
 }
@@ -486,7 +501,10 @@ fn failing_producer_stops_a_route_whose_queues_are_full() {
         );
         while reads.try_send(Ok(vec![Step::Send("b")])).is_ok() {}
         shard.pipeline.kill.tripped().await;
-        assert_eq!(shard.pipeline.join().await, PipelineExit::Failed(fault(FaultKind::Encode)));
+        assert_eq!(
+            shard.pipeline.join(pending()).await,
+            PipelineExit::Failed(fault(FaultKind::Encode))
+        );
         assert!(shard.topic.lock().unwrap().committed.is_empty());
     });
 }
@@ -507,6 +525,6 @@ fn full_queue_holds_back_the_source_of_a_route_and_loses_nothing() {
 
         shard.topic.lock().unwrap().refusals = 0;
         shard.until(|topic| topic.committed.len() == 51).await;
-        assert_eq!(shard.pipeline.join().await, PipelineExit::Stopped);
+        assert_eq!(shard.pipeline.join(pending()).await, PipelineExit::Stopped);
     });
 }

@@ -49,7 +49,7 @@ impl FencedSink {
     /// A shard that was stopped does not wait for brokers that are down. It would otherwise commit
     /// once they are back, although its document may by then hide those records.
     pub(super) fn wait_for_delivery(&mut self) -> Result<(), Fault> {
-        let is_wanted = || self.kill.exit() != Some(PipelineExit::Stopped);
+        let is_wanted = || !self.kill.is_stopped();
         self.producer.wait_for_delivery(TIMING.commit_timeout, &is_wanted)
     }
 
@@ -72,6 +72,7 @@ impl FencedSink {
     /// stay down for longer than the quorum lasts.
     pub(super) fn is_needed_after(&self, is_committed: bool) -> bool {
         match self.kill.exit() {
+            _ if self.kill.is_stopped() => false,
             Some(PipelineExit::Failed(fault)) => {
                 matches!(fault.kind, FaultKind::SourceUnreachable | FaultKind::SourceBusy)
             }
