@@ -107,8 +107,9 @@ impl RoundTimer {
         if kind == RoundKind::Observation {
             return;
         }
+        self.probe_at = now;
         if kind == RoundKind::Needed {
-            self.probe_at = now + self.begun_at.elapsed() * PAUSES_PER_ROUND;
+            self.probe_at += self.begun_at.elapsed() * PAUSES_PER_ROUND;
         }
         if kind == RoundKind::Needed && !has_succeeded {
             self.poll_kind = RoundKind::Needed;
