@@ -32,7 +32,7 @@ use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::startup::RouteStartup;
-use crate::runtime::target::{TargetSide, idempotence_for, step_out_of_order};
+use crate::runtime::target::{TargetSide, existing, idempotence_for, step_out_of_order};
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::runtime::writers::OwnerCheck;
 
@@ -155,10 +155,9 @@ impl RouteStartup for PostgresStartup<'_> {
         self.target.provenance.topics.clone_from(&resolver.adopted);
 
         let described = std::mem::take(&mut topics.described);
-        let existing = || described.iter().flat_map(|(_, facts)| facts);
-        self.target.idempotence = idempotence_for(existing());
+        self.target.idempotence = idempotence_for(existing(&described));
         let needs_new_producer =
-            self.target.fit_batches(existing().map(TopicFacts::max_batch_bytes));
+            self.target.fit_batches(existing(&described).map(TopicFacts::max_batch_bytes));
         if needs_new_producer {
             return Ok(StartupFact::ProducerLost);
         }

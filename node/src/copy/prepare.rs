@@ -20,7 +20,6 @@ use tidewire_copy::{
     CopyLayout, NewPartitions, PartitionFacts, TargetPartition, check_same_targets, new_topics,
     source_faults, unlisted, verify_source,
 };
-use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::{SourcePartition, SourceVerdict, TopicPin};
 use tidewire_kafka::topics::{CreationProgress, KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{IsolationLevel, KafkaSettings};
@@ -32,7 +31,7 @@ use tidewire_shared::{
 use super::clients::CopyClients;
 use super::monitor::SourceIdentityChecker;
 use super::state::CopyState;
-use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::runtime::target::{REQUEST_TIMEOUT, existing};
 use crate::runtime::writers::OwnerCheck;
 
 /// What the steps of one shard work with.
@@ -201,11 +200,6 @@ impl Preparation<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns the described topics that exist.
-pub(super) fn existing(described: &TopicDescriptions) -> impl Iterator<Item = &TopicFacts> {
-    described.iter().flat_map(|(_, facts)| facts)
 }
 
 /// Returns the shard's source partitions in layout order.

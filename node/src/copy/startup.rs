@@ -22,15 +22,13 @@ use super::empty_shard::EmptyShard;
 use super::listing::TopicListing;
 use super::pipeline::CopyShard;
 use super::positions::final_positions;
-use super::prepare::{
-    Findings, Preparation, ShardContext, existing, partitions_of, target_partitions,
-};
+use super::prepare::{Findings, Preparation, ShardContext, partitions_of, target_partitions};
 use super::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::assignment::{RetiredShard, ShardAssignment};
 use crate::runtime::blocking::blocking;
 use crate::runtime::startup::RouteStartup;
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, idempotence_for};
+use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, existing, idempotence_for};
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::runtime::writers::OwnerCheck;
 

@@ -509,6 +509,13 @@ impl Drop for TargetSide {
     }
 }
 
+/// Returns the described topics that exist.
+pub(crate) fn existing(
+    described: &[(String, Option<TopicFacts>)],
+) -> impl Iterator<Item = &TopicFacts> {
+    described.iter().flat_map(|(_, facts)| facts)
+}
+
 /// Returns the idempotence that a producer for these topics must have.
 pub(crate) fn idempotence_for<'t>(mut topics: impl Iterator<Item = &'t TopicFacts>) -> Idempotence {
     if topics.any(TopicFacts::is_on_legacy_brokers) { Idempotence::Off } else { Idempotence::On }
@@ -520,11 +527,10 @@ pub(crate) fn needs_other_producer(
     idempotence: Idempotence,
     new: &[(String, Option<TopicFacts>)],
 ) -> bool {
-    let existing = || new.iter().flat_map(|(_, facts)| facts);
-    let limits = existing().map(TopicFacts::max_batch_bytes);
+    let limits = existing(new).map(TopicFacts::max_batch_bytes);
     let needs_smaller_batches = settings.clone().fit_batches(limits, Duration::ZERO);
     needs_smaller_batches
-        || (existing().next().is_some() && idempotence_for(existing()) != idempotence)
+        || (existing(new).next().is_some() && idempotence_for(existing(new)) != idempotence)
 }
 
 /// Decodes a position record stored by the coordinators. Returns `None` if it is empty.

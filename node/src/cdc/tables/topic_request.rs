@@ -45,6 +45,9 @@ pub(crate) struct UnchangedTopics(BTreeMap<String, TopicFacts>);
 impl UnchangedTopics {
     /// Finds them among `pins`. The other topics, and their errors, are left to a [`TopicRequest`].
     pub(super) fn find(settings: &KafkaSettings, pins: &[TopicPin]) -> Result<Self, Fault> {
+        if pins.is_empty() {
+            return Ok(Self::default());
+        }
         let names: Vec<_> = pins.iter().map(|pin| pin.name.as_str()).collect();
         let responses = KafkaAdmin::new(settings)?.describe(&names, REQUEST_TIMEOUT)?;
 

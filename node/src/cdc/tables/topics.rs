@@ -28,6 +28,7 @@ use crate::cdc::publication::SourceObjects;
 use crate::cdc::state::CdcState;
 use crate::runtime::blocking::blocking;
 use crate::runtime::startup::StartupProgress;
+use crate::runtime::target::existing;
 use crate::runtime::writers::OwnerCheck;
 
 /// The topics that the stream has needed, although no listed table may have them.
@@ -330,8 +331,8 @@ impl TopicResolver {
             Ok(TargetTopic { pin, ..topic.clone() })
         });
 
-        let described = described.iter().flat_map(|(_, facts)| facts);
-        let described: BTreeMap<_, _> = described.map(|facts| (&facts.name, facts)).collect();
+        let described: BTreeMap<_, _> =
+            existing(described).map(|facts| (&facts.name, facts)).collect();
         let new = rules.topics().iter().skip(earlier.len()).map(|name| {
             let (facts, pin) = described.get(name).zip(find_pin(pins, name)).ok_or_else(|| {
                 Fault::new(FaultKind::Internal, format!("topic {name}"), "was not described")

@@ -11,7 +11,7 @@ use tidewire_shared::documents::spec::{BadCopyRecord, KafkaTask};
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
 use crate::copy::clients::unless_refused;
-use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::runtime::target::{REQUEST_TIMEOUT, existing};
 use crate::runtime::writers::OwnerCheck;
 
 /// How often to poll for a newly created topic or partition.
@@ -106,10 +106,8 @@ impl TargetPreparation<'_> {
     /// Returns an error if a topic that is new to the shard belongs to another cluster.
     fn reject_owned(&self, described: &TopicDescriptions) -> Result<(), Fault> {
         let Some(check) = &self.owner_check else { return Ok(()) };
-        let new = described
-            .iter()
-            .flat_map(|(_, facts)| facts)
-            .filter(|topic| !self.pinned.contains_key(topic.name.as_str()));
+        let new =
+            existing(described).filter(|topic| !self.pinned.contains_key(topic.name.as_str()));
         let new: Vec<_> = new.map(|topic| (topic.name.as_str(), topic.id)).collect();
         let refusals = check.refusals(self.target.settings(), &new, &[])?;
         refusals.into_values().next().map_or(Ok(()), Err)
