@@ -102,7 +102,8 @@ fn select_partitions<'t>(
         .filter(|topic| filter.is_empty() || glob_matches(filter, &topic.name))
         .flat_map(|topic| (0..topic.partitions).map(|partition| (topic.name.as_str(), partition)))
         .collect();
-    match (partitions.len(), topics.first()) {
+    let similar = topics.iter().find(|topic| topic.name.contains(filter));
+    match (partitions.len(), similar.or_else(|| topics.first())) {
         (0, Some(example)) => Err(bad_selection(&format!("none matches {filter:?}"))
             .remedy(format!("select one of the task's topics, such as {}", example.name))),
         (0..=PARTITIONS_MAX, _) => Ok(partitions),

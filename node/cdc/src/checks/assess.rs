@@ -98,7 +98,7 @@ impl TableProblem {
         };
 
         let remedies: Vec<_> = problems.iter().map(|problem| problem.remedy.clone()).collect();
-        let remedy = combined(&remedies).or("exclude the table in objects");
+        let remedy = combined(&remedies).or("remove or exclude the table in objects");
         Some(Fault::new(kind, format!("table {}", first.table), &first.message).remedy(remedy))
     }
 }

@@ -136,6 +136,7 @@ impl TablePlanner<'_> {
         let Some(&oid) = self.listing.named.get(name) else {
             let remedy =
                 Remedy::from("create a logged table with that name, which joins by itself")
+                    .or("list the new name of a renamed table in its entry")
                     .or(Remedy::apply("remove the name from the task's objects"));
             let fault = Fault::new(FaultKind::SourceState, object, "does not exist").remedy(remedy);
             return Some(UnpublishedTable { oid: TableOid::INVALID, name: name.clone(), fault });

@@ -478,7 +478,7 @@ impl TableReader {
         if error.exceeds_allocation_limit() {
             let message = "has a row that PostgreSQL cannot send, because its text exceeds 1 GiB";
             let remedy = Remedy::from("delete the row, or shorten its largest values")
-                .or("exclude the table in objects");
+                .or("remove or exclude the table in objects");
             return Fault::new(FaultKind::SourceState, object, message).remedy(remedy);
         }
 

@@ -403,6 +403,6 @@ fn create_command(
 fn not_found(task: &PostgresTask, topic: &str) -> Fault {
     let remedy = Remedy::run("create the topic", create_command(task, topic, "N", false))
         .or("set target.createTopics")
-        .or("exclude the table in objects");
+        .or("remove or exclude the table in objects");
     Fault::new(FaultKind::TargetState, format!("topic {topic}"), "does not exist").remedy(remedy)
 }
