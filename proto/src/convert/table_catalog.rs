@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidewire_shared::positions::table_catalog::{
-    Changelog, ColumnDefinition, ComparisonState, FormerName, HeldColumn, HiddenColumn,
-    LayoutColumn, PartitionOffsets, RecordLayout, RuleDigest, TableDefinition, TableInTopic,
-    TypeFacts, UniqueKey,
+    Changelog, ColumnDefinition, ComparisonState, FormerColumns, FormerName, HeldColumn,
+    HiddenColumn, LayoutColumn, PartitionOffsets, RecordLayout, RuleDigest, TableDefinition,
+    TableInTopic, TypeFacts, UniqueKey,
 };
 use tidewire_shared::{
     CatalogEntry, Drift, DriftCause, Repair, RepairFailure, TableOid, TopicVerdict, VerdictKind,
@@ -24,6 +24,7 @@ map_message!(CatalogEntry => pb::CatalogEntry {
 } prepare without_original_names);
 map_message!(TopicVerdict => pb::TopicVerdict { kind, at_ms, reason, remedy, is_accepted });
 map_message!(TableInTopic => pb::TableInTopic { table, topic, similar_columns });
+map_message!(FormerColumns => pb::FormerColumns { table, hidden, delivered });
 map_message!(RuleDigest => pb::RuleDigest { rows, columns, has_all_changes });
 map_message!(FormerName => pb::FormerName { destination, key });
 map_message!(Changelog => pb::Changelog {

@@ -60,6 +60,7 @@ impl From<&TablePositions> for pb::TablePositions {
                 .map(|(table, keys)| encode_events(*table, keys))
                 .collect(),
             former_tables: tables.former_tables.iter().cloned().map(Into::into).collect(),
+            former_columns: tables.former_columns.iter().cloned().map(Into::into).collect(),
             truncate_lsn: tables.truncate_deletes.final_lsn.0,
             truncate_deletes: tables.truncate_deletes.count,
             topic_origins: tables.topic_origins.as_ref().clone().into_iter().collect(),
@@ -116,6 +117,7 @@ impl TryFrom<pb::TablePositions> for TablePositions {
                 .map(|(destination, stored)| (destination, stored.offsets.into_iter().collect()))
                 .collect(),
             former_tables: super::each("former_tables", tables.former_tables)?,
+            former_columns: super::each("former_columns", tables.former_columns)?,
             truncate_deletes: TruncateDeletes {
                 final_lsn: Lsn(tables.truncate_lsn),
                 count: tables.truncate_deletes,

@@ -6,8 +6,9 @@ use prost::Message;
 use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::table_catalog::{
-    Changelog, ColumnDefinition, ComparisonState, FormerName, HeldColumn, HiddenColumn,
-    LayoutColumn, RecordLayout, RuleDigest, TableDefinition, TableInTopic, TypeFacts, UniqueKey,
+    Changelog, ColumnDefinition, ComparisonState, FormerColumns, FormerName, HeldColumn,
+    HiddenColumn, LayoutColumn, RecordLayout, RuleDigest, TableDefinition, TableInTopic, TypeFacts,
+    UniqueKey,
 };
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
@@ -484,6 +485,20 @@ fn similar_columns_of_a_former_table_are_read() {
     let postgres = v1::PgPosition { tables: Some((&tables).into()), ..Default::default() };
     let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
     let stored = read("0.7.0/position-similar-columns.binpb", &record).postgres.expect("position");
+    assert_eq!(PgPosition::try_from(stored).expect("valid").tables, Some(Arc::new(tables)));
+}
+
+#[test]
+fn columns_of_a_former_table_with_hidden_ones_are_read() {
+    let columns = FormerColumns {
+        table: "public.t".into(),
+        hidden: vec!["email".into()],
+        delivered: vec![7],
+    };
+    let tables = TablePositions { former_columns: vec![columns], ..Default::default() };
+    let postgres = v1::PgPosition { tables: Some((&tables).into()), ..Default::default() };
+    let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
+    let stored = read("0.8.0/position-former-columns.binpb", &record).postgres.expect("position");
     assert_eq!(PgPosition::try_from(stored).expect("valid").tables, Some(Arc::new(tables)));
 }
 

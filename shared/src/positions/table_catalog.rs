@@ -126,6 +126,18 @@ impl TableInTopic {
     }
 }
 
+/// The columns of a table that had hidden ones. The table that takes its name is compared with
+/// them, because it may have a hidden column under another name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct FormerColumns {
+    /// The qualified name of the table.
+    pub table: String,
+    /// The names of its hidden columns.
+    pub hidden: Vec<String>,
+    /// Hashes of the names of the columns that its records had.
+    pub delivered: Vec<u32>,
+}
+
 /// The parts of a rule that decide which rows and values a topic holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RuleDigest {

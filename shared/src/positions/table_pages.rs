@@ -93,6 +93,7 @@ impl PgPosition {
             streamed_events: tables.streamed_events.clone(),
             partial_rows: tables.partial_rows.clone(),
             former_tables: tables.former_tables.clone(),
+            former_columns: tables.former_columns.clone(),
             ..*tables
         });
         Self {

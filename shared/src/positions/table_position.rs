@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::positions::lsn::Lsn;
 use crate::positions::table_catalog::{
-    Catalog, Changelog, ComparisonState, PartitionOffsets, TableInTopic,
+    Catalog, Changelog, ComparisonState, FormerColumns, PartitionOffsets, TableInTopic,
 };
 use crate::status::drift::{DriftCause, DriftClass, Repair};
 use crate::{RestrictedSchemas, RestrictedTables, TableOid, TopicVerdict};
@@ -59,6 +59,8 @@ pub struct TablePositions {
     pub topic_origins: Arc<BTreeMap<String, u64>>,
     /// The latest tables that had records and have left the task, oldest first.
     pub former_tables: Vec<TableInTopic>,
+    /// The columns of the latest tables that had hidden ones and have left the task, oldest first.
+    pub former_columns: Vec<FormerColumns>,
     /// How many delete records were written for truncates, in the latest transaction whose
     /// truncates became deletes.
     pub truncate_deletes: TruncateDeletes,

@@ -29,6 +29,7 @@ use tidewire_shared::{
 pub(crate) use self::finding::HIDDEN_KEY_CHANGES;
 pub use self::finding::{Comparer, RowCoverage, RowDifferences, TableFinding, VerdictDoubt};
 pub use self::restrictions::{NameChange, RestrictionChange};
+pub(crate) use self::restrictions::{column_hash, former_columns};
 use crate::values::facts::record_key;
 
 /// The number of departed tables whose names are remembered. They are part of every position
@@ -422,8 +423,10 @@ impl TableStates {
         stored.joining.insert(table, Lsn::ZERO);
     }
 
-    /// Remembers the topic that keeps the rows of a table that is about to leave it.
+    /// Remembers the columns of a table that is about to leave its topic, and that the topic keeps
+    /// its rows.
     fn note_former(&mut self, table: TableOid) {
+        self.note_former_columns(table);
         let entry = self
             .catalog
             .get(&table)

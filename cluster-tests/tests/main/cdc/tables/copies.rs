@@ -113,6 +113,33 @@ fn column_of_a_listed_table_is_copied_and_swapped_during_a_pause() {
 }
 
 #[test]
+fn replacement_of_a_listed_table_does_not_reveal_a_renamed_column() {
+    let lines = "objects.0.tables: [public.customers, public.t]
+        objects.0.masks: [{columns: [email], replace: '*'}]";
+    let mut task = start("rebuilt-renamed", "", lines);
+    task.sql(
+        "CREATE TABLE rebuilt (id int PRIMARY KEY, city text, contact text);
+        INSERT INTO rebuilt SELECT * FROM customers;
+        DROP TABLE customers; ALTER TABLE rebuilt RENAME TO customers",
+    );
+    assert_held_back(&task, "column contact is held back");
+
+    // The next table is compared with the position's record of this one.
+    task.sql("DROP TABLE customers");
+    task.wait_for(|status| status["problems"].to_string().contains("does not exist"));
+    task.sql("INSERT INTO t VALUES (1, 'afterwards')");
+    until("the stream has passed the drop", || json_text(task.name()).contains("afterwards"));
+    task.pause();
+    task.resume();
+    task.sql(
+        "CREATE TABLE customers (id int PRIMARY KEY, city text, address text);
+        INSERT INTO customers VALUES (1, 'Kyiv', 'secret')",
+    );
+    until("the other columns are delivered", || json_text(task.name()).contains("Kyiv"));
+    assert_held_back(&task, "column address is held back");
+}
+
+#[test]
 fn edit_that_names_a_held_column_releases_it() {
     let mut task = start("released-column", "", MASKED);
     task.sql(COPY_COLUMN);

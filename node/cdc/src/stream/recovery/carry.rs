@@ -77,6 +77,7 @@ pub fn carry_over(
         gap: before.gap,
         truncate_deletes: before.truncate_deletes,
         former_tables: before.former_tables.clone(),
+        former_columns: before.former_columns.clone(),
         topic_origins: Arc::clone(&before.topic_origins),
     });
 

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::positions::table_catalog::{HeldColumn, TableDefinition};
-use tidewire_shared::{RestrictedSchema, RestrictedTable, TableOid};
+use tidewire_shared::positions::table_catalog::{FormerColumns, HeldColumn, TableDefinition};
+use tidewire_shared::{CatalogEntry, RestrictedSchema, RestrictedTable, TableOid};
 
-use super::TableStates;
+use super::{MAX_FORMER_TABLES, TableStates};
 use crate::tables::name_words::NameWords;
+use crate::values::hash::murmur2;
 
 /// The most names that are stored for one table or schema, so that a job which keeps renaming it
 /// cannot grow its record. The oldest names stay.
@@ -153,6 +154,22 @@ impl TableStates {
             .collect()
     }
 
+    /// Stores the columns of a published table in place of those of an earlier one of its name, if
+    /// it has hidden ones.
+    pub(super) fn note_former_columns(&mut self, table: TableOid) {
+        if !self.known.contains_key(&table) {
+            return;
+        }
+        let Some(columns) = self.catalog.get(&table).and_then(|entry| former_columns(entry)) else {
+            return;
+        };
+
+        let stored = &mut self.stored_mut().former_columns;
+        stored.retain(|earlier| earlier.table != columns.table);
+        stored.extend((!columns.hidden.is_empty()).then_some(columns));
+        stored.drain(..stored.len().saturating_sub(MAX_FORMER_TABLES));
+    }
+
     /// Sets the columns of `table` that are held back. Returns whether they have changed, which
     /// outdates a running comparison, because that expects other columns in the records.
     pub(crate) fn hold_columns(&mut self, table: TableOid, columns: Vec<HeldColumn>) -> bool {
@@ -164,4 +181,25 @@ impl TableStates {
         self.interrupt_comparisons(table);
         true
     }
+}
+
+/// Returns the columns that a later table with the published name of `entry` is compared with, or
+/// `None` if they are unknown. A column that is held back counts as its original.
+pub(crate) fn former_columns(entry: &CatalogEntry) -> Option<FormerColumns> {
+    let definition = entry.definition.as_ref()?;
+    let table = entry.published_as.as_ref().map_or(&definition.name, |published| &published.table);
+    let originals = entry.held_columns.iter().map(|held| &held.original);
+    let hidden: BTreeSet<_> =
+        entry.hidden.iter().map(|hidden| &hidden.name).chain(originals).collect();
+    let delivered = definition.columns.iter().filter(|column| column.is_delivered);
+    Some(FormerColumns {
+        table: table.clone(),
+        hidden: hidden.into_iter().cloned().collect(),
+        delivered: delivered.map(|column| column_hash(&column.name)).collect(),
+    })
+}
+
+/// Returns the hash under which a column's name is stored.
+pub(crate) fn column_hash(name: &str) -> u32 {
+    murmur2(name.as_bytes())
 }

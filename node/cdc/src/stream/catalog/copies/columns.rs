@@ -5,13 +5,14 @@
 
 use serde_json::json;
 use tidewire_shared::documents::spec::{TableName, quote_identifier};
-use tidewire_shared::positions::table_catalog::{HeldColumn, TableDefinition};
+use tidewire_shared::positions::table_catalog::{FormerColumns, HeldColumn, TableDefinition};
 use tidewire_shared::{CatalogEntry, Fault, FaultKind, Remedy, TableOid, TablePositions};
 
 use super::tables::MIN_COMMON_COLUMNS;
 use crate::stream::catalog::hidden::logical_type;
 use crate::tables::name_words::{NameMatch, NameWords};
 use crate::tables::table_rules::TableRule;
+use crate::tables::table_state::{column_hash, former_columns};
 use crate::values::data_type::LogicalType;
 
 /// A column that the server sends.
@@ -60,9 +61,12 @@ impl ColumnReview<'_> {
         }
 
         let related = self.related_tables();
+        let replaced = self.replaced_columns();
         for column in &new {
-            let original =
-                self.own_original(column).or_else(|| self.foreign_original(column, &related));
+            let original = self
+                .own_original(column)
+                .or_else(|| self.foreign_original(column, &related))
+                .or_else(|| self.lost_original(column, replaced.as_ref()?));
             if let Some(original) = original
                 && !self.is_known_from_predecessor(column.name)
             {
@@ -173,6 +177,36 @@ impl ColumnReview<'_> {
             Some(NameMatch::Contains) => self.has_known_columns(),
             other => other.is_some(),
         })
+    }
+
+    /// Returns the columns of the table that this one replaces, if that had hidden ones and this
+    /// one has no definition yet.
+    fn replaced_columns(&self) -> Option<FormerColumns> {
+        if self.entry().is_some_and(|entry| entry.definition.is_some()) {
+            return None;
+        }
+        let name = self.rule.table.to_string();
+        let stored = self.stored.former_columns.iter().find(|former| former.table == name);
+        // A table that is still in the catalog is more recent than the stored one.
+        let mut published = self.stored.catalog.values().filter(|entry| {
+            (stored.is_some() || !entry.hidden.is_empty())
+                && entry.published_as.as_ref().is_some_and(|published| published.table == name)
+        });
+        published.find_map(|entry| former_columns(entry)).or_else(|| stored.cloned())
+    }
+
+    /// Returns a hidden column of the `replaced` table that this one lacks, if `column` is new. A
+    /// rebuild that renames a column leaves no other trace, so any new column may have its values.
+    fn lost_original<'r>(
+        &self,
+        column: &TypedColumn<'_>,
+        replaced: &'r FormerColumns,
+    ) -> Option<OriginalColumn<'r>> {
+        let name = replaced.hidden.iter().find(|hidden| {
+            self.rule.hides(hidden) && self.columns.iter().all(|own| own.name != *hidden)
+        })?;
+        let is_new = !replaced.delivered.contains(&column_hash(column.name));
+        is_new.then(|| OriginalColumn { table: replaced.table.clone(), name, logical_type: None })
     }
 
     /// Returns the tables with hidden columns whose names are part of this table's, or all of whose

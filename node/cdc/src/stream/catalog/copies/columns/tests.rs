@@ -207,3 +207,18 @@ fn rebuilt_table_has_only_its_new_copies_held() {
     let held = Task::running().held(OTHER, "users", "id password_text password_hint");
     assert_eq!(held, ["password_text"]);
 }
+
+#[test]
+fn rebuilt_table_without_a_hidden_column_has_all_its_new_columns_held() {
+    let mut task = Task::running();
+    assert_eq!(task.held(OTHER, "users", "id password password_hint secret"), NONE);
+    assert_eq!(task.held(OTHER, "users", "id secret password_hint"), ["secret"]);
+
+    let former = former_columns(&task.state.catalog[&USERS]).unwrap();
+    task.state =
+        TableStates::new(TablePositions { former_columns: vec![former], ..Default::default() });
+    assert_eq!(task.held(OTHER, "users", "id secret password_hint"), ["secret"]);
+
+    task.observe(OTHER, "users", "id secret password_hint");
+    assert_eq!(task.held(TableOid(3), "users", "id secret"), ["secret"], "a second rebuild");
+}
