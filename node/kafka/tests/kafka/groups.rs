@@ -114,7 +114,17 @@ fn rebalancing_group_of_the_consumer_protocol_has_members() {
         topics.group_membership(REQUEST_TIMEOUT).expect("groups")[&group],
         GroupMembership::Active
     );
-    drop((first, second));
+
+    // rdkafka's drop can wait forever if it has to handle a rebalance, so both members leave first.
+    let members = [second, first];
+    members.iter().for_each(BaseConsumer::unsubscribe);
+    wait_until("the group is empty", || {
+        members.iter().for_each(|member| drop(member.poll(Duration::from_millis(100))));
+        states().contains("Empty")
+    });
+    for member in &members {
+        drop(member.poll(Duration::from_millis(100)));
+    }
 }
 
 #[test]
