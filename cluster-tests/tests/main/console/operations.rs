@@ -191,7 +191,10 @@ fn every_other_page_performs_its_actions() -> Result<()> {
     browser.wait_for("#entries tbody tr", "Refused")?;
     inspect(browser, "audit")?;
 
-    task.sql("DROP TABLE lines; CREATE TABLE lines (id int PRIMARY KEY)");
+    // Only a replacement without a key stops the task.
+    task.sql(
+        "DROP TABLE lines; CREATE TABLE lines (id int); ALTER TABLE lines REPLICA IDENTITY FULL",
+    );
     open(browser, &task.cluster, "/")?;
     browser.wait_for("#tasks .first-problem", "lines")?;
     inspect(browser, "tasks-failing")?;
