@@ -182,8 +182,10 @@ fn warning_of_a_reloaded_table_of_over_a_million_rows_ends() {
     task.sql("TRUNCATE t; INSERT INTO t SELECT generate_series(1, 1001000)");
     wait::within(Duration::from_secs(600), "the table matches", || {
         let status = task.status();
-        table_status(&status, "t")["verdict"]["reason"] == "1001000 rows"
-            && status["problemCount"] == 0
+        let table = table_status(&status, "t");
+        ensure!(table["verdict"]["reason"] == "1001000 rows", "{table}");
+        ensure!(status["problemCount"] == 0, "{}", status["problems"]);
+        Ok(true)
     })
     .unwrap();
 }
