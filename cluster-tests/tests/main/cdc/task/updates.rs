@@ -92,7 +92,7 @@ fn requests_and_edits_of_tables_and_rates_keep_the_assignment() {
     );
     assert_eq!(epoch(&task), first);
 
-    task.set("limits.recordBytes: 512KiB");
+    task.set("limits: {rowsPerSecond: 1000, recordBytes: 512KiB}");
     task.cluster.apply(&task.document, "--wait");
     assert_eq!(epoch(&task), first + 1);
 }
