@@ -180,7 +180,8 @@ fn warning_of_a_reloaded_table_of_over_a_million_rows_ends() {
     task.insert(0..=0);
     task.catch_up();
     task.sql("TRUNCATE t; INSERT INTO t SELECT generate_series(1, 1001000)");
-    wait::within(Duration::from_secs(600), "the table matches", || {
+    // A scheduled comparison sleeps seven times as long as it works, and a busy machine slows both.
+    wait::within(Duration::from_secs(1100), "the table matches", || {
         let status = task.status();
         let table = table_status(&status, "t");
         ensure!(table["verdict"]["reason"] == "1001000 rows", "{table}");
