@@ -1,9 +1,10 @@
 //! Reads the catalog rows that determine which of a task's tables a publication includes.
 
 use futures::future::try_join;
-use tidewire_cdc::replication::publication_mark::{PublicationSnapshot, RelevantTable, name_hash};
+use tidewire_cdc::replication::publication_mark::{PublicationSnapshot, RelevantTable};
 use tidewire_cdc::replication::publish::{PublicationComment, PublicationPlan};
 use tidewire_cdc::values::facts::PublicationFacts;
+use tidewire_cdc::values::hash::name_hash;
 use tidewire_shared::{CatalogRow, Fault};
 use tokio_postgres::Row;
 

@@ -16,7 +16,7 @@ use tidewire_shared::errors::acknowledgement::{
 };
 use tidewire_shared::{Acknowledgement, CatalogRow, Fault, FaultKind, Lsn, PublicationMark, Xid};
 
-use crate::values::hash::murmur2;
+use crate::values::hash::name_hash;
 use crate::values::remedy::then_repair;
 
 /// Maximum number of tables named in an error. The rest are counted.
@@ -43,12 +43,6 @@ pub struct RelevantTable {
     pub name: String,
     /// Whether the task stops if another table replaces this one.
     pub is_essential: bool,
-}
-
-/// Hashes a name for storage in a mark.
-#[must_use]
-pub fn name_hash(name: &str) -> u32 {
-    murmur2(name.as_bytes())
 }
 
 /// Carries the rows of `absent` tables over from `before`, so that a table later recreated under

@@ -28,8 +28,8 @@ use tidewire_shared::{
 
 pub(crate) use self::finding::HIDDEN_KEY_CHANGES;
 pub use self::finding::{Comparer, RowCoverage, RowDifferences, TableFinding, VerdictDoubt};
+pub(crate) use self::restrictions::former_columns;
 pub use self::restrictions::{NameChange, RestrictionChange};
-pub(crate) use self::restrictions::{column_hash, former_columns};
 use crate::values::facts::record_key;
 
 /// The number of departed tables whose names are remembered. They are part of every position

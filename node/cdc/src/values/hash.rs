@@ -93,6 +93,12 @@ pub fn murmur2(data: &[u8]) -> u32 {
     hash ^ (hash >> 15)
 }
 
+/// Returns the hash under which a position stores a name.
+#[must_use]
+pub fn name_hash(name: &str) -> u32 {
+    murmur2(name.as_bytes())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

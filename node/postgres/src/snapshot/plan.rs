@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use tidewire_cdc::replication::publication_mark::name_hash;
 use tidewire_cdc::stream::snapshot::{TableShape, scan_key};
 use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_cdc::values::facts::{TableFacts, UniqueKey, record_key};
+use tidewire_cdc::values::hash::name_hash;
 use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
 
 use super::definition::{PublishedDefinition, RelationVersion};

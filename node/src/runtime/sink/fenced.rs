@@ -71,8 +71,10 @@ impl FencedSink {
     /// reason that leaves its output valid, and the restart may find no coordinator. A source can
     /// stay down for longer than the quorum lasts.
     pub(super) fn is_needed_after(&self, is_committed: bool) -> bool {
+        if self.kill.is_stopped() {
+            return false;
+        }
         match self.kill.exit() {
-            _ if self.kill.is_stopped() => false,
             Some(PipelineExit::Failed(fault)) => {
                 matches!(fault.kind, FaultKind::SourceUnreachable | FaultKind::SourceBusy)
             }

@@ -12,11 +12,11 @@ use tidewire_shared::{Catalog, CatalogEntry, Lsn, TableOid, TablePositions};
 use super::copies::{ColumnReview, TypedColumn};
 use super::hidden::{HiddenColumns, NumberedColumn, contains, is_hidden, logical_type};
 use super::rules::treatment;
-use crate::replication::publication_mark::name_hash;
 use crate::tables::table_rules::TableRule;
 use crate::values::data_type::built_in;
 use crate::values::data_type::money::is_money;
 use crate::values::facts::{ColumnFacts, RelationKind, StorageFacts, TableFacts, UniqueKey};
+use crate::values::hash::name_hash;
 use crate::values::visibility::Visibility;
 
 /// The tables whose catalog entries differ from the source.

@@ -8,9 +8,9 @@ use tidewire_shared::positions::table_catalog::TableInTopic;
 use tidewire_shared::{DriftCause, Gap, TopicId};
 
 use super::TaskTable;
-use crate::replication::publication_mark::name_hash;
 use crate::tables::table_state::{TableEvent, TableStates};
 use crate::values::facts::record_key;
+use crate::values::hash::name_hash;
 
 /// The gaps that a startup has accepted, and the facts that decide which tables get a warning for
 /// them.

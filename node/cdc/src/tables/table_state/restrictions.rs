@@ -10,7 +10,7 @@ use tidewire_shared::{CatalogEntry, RestrictedSchema, RestrictedTable, TableOid}
 
 use super::{MAX_FORMER_TABLES, TableStates};
 use crate::tables::name_words::NameWords;
-use crate::values::hash::murmur2;
+use crate::values::hash::name_hash;
 
 /// The most names that are stored for one table or schema, so that a job which keeps renaming it
 /// cannot grow its record. The oldest names stay.
@@ -195,11 +195,6 @@ pub(crate) fn former_columns(entry: &CatalogEntry) -> Option<FormerColumns> {
     Some(FormerColumns {
         table: table.clone(),
         hidden: hidden.into_iter().cloned().collect(),
-        delivered: delivered.map(|column| column_hash(&column.name)).collect(),
+        delivered: delivered.map(|column| name_hash(&column.name)).collect(),
     })
-}
-
-/// Returns the hash under which a column's name is stored.
-pub(crate) fn column_hash(name: &str) -> u32 {
-    murmur2(name.as_bytes())
 }

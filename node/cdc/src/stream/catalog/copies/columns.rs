@@ -12,8 +12,9 @@ use super::tables::MIN_COMMON_COLUMNS;
 use crate::stream::catalog::hidden::logical_type;
 use crate::tables::name_words::{NameMatch, NameWords};
 use crate::tables::table_rules::TableRule;
-use crate::tables::table_state::{column_hash, former_columns};
+use crate::tables::table_state::former_columns;
 use crate::values::data_type::LogicalType;
+use crate::values::hash::name_hash;
 
 /// A column that the server sends.
 #[derive(Clone, Copy)]
@@ -205,7 +206,7 @@ impl ColumnReview<'_> {
         let name = replaced.hidden.iter().find(|hidden| {
             self.rule.hides(hidden) && self.columns.iter().all(|own| own.name != *hidden)
         })?;
-        let is_new = !replaced.delivered.contains(&column_hash(column.name));
+        let is_new = !replaced.delivered.contains(&name_hash(column.name));
         is_new.then(|| OriginalColumn { table: replaced.table.clone(), name, logical_type: None })
     }
 

@@ -11,7 +11,7 @@ use tidewire_shared::{RestrictedTable, TableOid, TablePositions};
 
 use crate::stream::catalog::restrictions::SelectedTable;
 use crate::tables::name_words::{NameMatch, NameWords};
-use crate::tables::table_state::column_hash;
+use crate::values::hash::name_hash;
 
 /// The number of columns that a table needs for its copies to be recognized by their columns alone.
 /// A table with fewer columns can have all of them in common with another table by chance.
@@ -19,7 +19,7 @@ pub(super) const MIN_COMMON_COLUMNS: usize = 3;
 
 /// Returns [`RestrictedTable::columns`] for the columns of these names.
 pub(crate) fn column_hashes<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<u32> {
-    let mut hashes: Vec<_> = names.into_iter().map(column_hash).collect();
+    let mut hashes: Vec<_> = names.into_iter().map(name_hash).collect();
     hashes.sort_unstable();
     hashes
 }
