@@ -37,7 +37,7 @@ pub fn minimum_retention(settings: &BTreeMap<String, String>) -> Duration {
 #[derive(Clone, Copy, Debug)]
 pub struct RetainedRecords {
     /// The first of them, or the end of the log if there is none. `i64::MAX` if no record is known
-    /// to be retained, because the retention is too short or the lookup has failed.
+    /// to be retained, because the retention is too short.
     pub first_offset: i64,
     /// The topic's [`minimum_retention`].
     pub retention: Duration,

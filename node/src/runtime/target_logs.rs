@@ -143,7 +143,7 @@ impl<'a> LogPoll<'a> {
 
     /// Raises a signal for each topic that has lost records which its retention should have kept.
     /// For the next poll, looks up the first offset of each due partition that the retention still
-    /// guarantees.
+    /// guarantees. A partition whose lookup fails keeps what is known about it.
     fn find_deletions(&self, logs: &mut [PolledLog<'_>]) -> Result<(), Fault> {
         let now = ClockReading::now();
         let due = logs.iter_mut().filter(|log| log.watch.needs_renewal(log.start, now.monotonic));
@@ -152,47 +152,66 @@ impl<'a> LogPoll<'a> {
             return Ok(());
         }
 
-        let retentions = self.retention(due.iter().map(|log| log.topic).collect())?;
+        let retentions = self.retentions(due.iter().map(|log| log.topic).collect())?;
         let timed = due.iter().filter_map(|log| {
-            let max_age = RetainedRecords::max_age(retentions[log.topic])?;
+            let max_age = RetainedRecords::max_age(*retentions[log.topic].as_ref().ok()?)?;
             let timestamp = (now.wall - max_age).as_millis();
             (timestamp > 0).then_some((log.topic, log.partition, timestamp))
         });
         let timed: Vec<_> = timed.collect();
         let found = self.target.offsets_for_times(&timed, REQUEST_TIMEOUT)?;
         let partitions = timed.iter().map(|(topic, partition, _)| (*topic, *partition));
-        let first_young: BTreeMap<_, _> = partitions.zip(found).collect();
+        let mut first_young: BTreeMap<_, _> = partitions.zip(found).collect();
 
+        let mut result = Ok(());
         for log in due {
-            let retention = retentions[log.topic];
-            let first_offset = match first_young.get(&(log.topic, log.partition)) {
-                // Without a record that is young enough, the retention guarantees only later ones.
-                Some(Ok(offset)) => offset.unwrap_or(log.end),
-                // The retention reaches back beyond the Unix epoch, so it covers every record.
-                None if RetainedRecords::max_age(retention).is_some() => log.start,
-                // No record is guaranteed: the retention is too short to rely on, or the lookup has
-                // failed. Brokers before 0.10.1 cannot look up a time.
-                Some(Err(_)) | None => i64::MAX,
-            };
-            let retained = RetainedRecords { first_offset, retention };
-            if let Some(signal) = log.watch.renew(log.start, retained, now.monotonic) {
-                let signals = &mut self.telemetry.target_logs.lock().signals;
-                signals.raise(log.topic.to_owned(), signal);
+            let lookup = first_young.remove(&(log.topic, log.partition));
+            let retained = retentions[log.topic].clone();
+            match retained.and_then(|retention| log.retained_records(retention, lookup)) {
+                Ok(retained) => {
+                    if let Some(signal) = log.watch.renew(log.start, retained, now.monotonic) {
+                        let signals = &mut self.telemetry.target_logs.lock().signals;
+                        signals.raise(log.topic.to_owned(), signal);
+                    }
+                }
+                Err(fault) => result = Err(fault),
             }
         }
-        Ok(())
+        result
     }
 
-    /// Returns the minimum retention of each topic. A topic that hides its settings guarantees
-    /// none.
-    fn retention(&self, topics: BTreeSet<&'_ str>) -> Result<BTreeMap<String, Duration>, Fault> {
+    /// Returns the minimum retention of each topic. A topic that has just been deleted has none.
+    fn retentions(
+        &self,
+        topics: BTreeSet<&'_ str>,
+    ) -> Result<BTreeMap<String, Result<Duration, Fault>>, Fault> {
         let names = Vec::from_iter(topics);
         let settings =
             self.target.selected_configs(&names, &RETENTION_SETTINGS, REQUEST_TIMEOUT)?;
-        let retention = settings.into_iter().map(|(topic, settings)| {
-            (topic, minimum_retention(&settings.ok().flatten().unwrap_or_default()))
+        let retentions = settings.into_iter().map(|(topic, settings)| {
+            (topic, settings.map(|settings| minimum_retention(&settings.unwrap_or_default())))
         });
-        Ok(retention.collect())
+        Ok(retentions.collect())
+    }
+}
+
+impl PolledLog<'_> {
+    /// Returns the records that `retention` guarantees. `lookup` has the offset of the first record
+    /// that is young enough, if that was looked up.
+    fn retained_records(
+        &self,
+        retention: Duration,
+        lookup: Option<Result<Option<i64>, Fault>>,
+    ) -> Result<RetainedRecords, Fault> {
+        let first_offset = match lookup.transpose()? {
+            // Without a record that is young enough, the retention guarantees only later ones.
+            Some(offset) => offset.unwrap_or(self.end),
+            // The retention reaches back beyond the Unix epoch, so it covers every record.
+            None if RetainedRecords::max_age(retention).is_some() => self.start,
+            // The retention is too short to rely on.
+            None => i64::MAX,
+        };
+        Ok(RetainedRecords { first_offset, retention })
     }
 }
 

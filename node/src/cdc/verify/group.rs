@@ -215,7 +215,7 @@ impl TableVerification<'_> {
     ) -> Result<(), Fault> {
         let Comparison { topic, tables } = comparison;
         let is_trimmed = topic.has_expired_records;
-        let keeps_all_keys = is_trimmed && target.keeps_all_keys(&topic.window.topic);
+        let keeps_all_keys = is_trimmed && target.keeps_all_keys(&topic.window.topic)?;
         for table in tables.iter_mut() {
             // The topic lacks its first records, and its retention does not explain that.
             let is_deleted_early =

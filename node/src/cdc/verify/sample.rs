@@ -75,11 +75,15 @@ impl ScheduledRun<'_> {
             if finding.is_difference() {
                 continue;
             }
-            if let Some(differences) = self.count_missing_rows(topic, table).await? {
-                *finding = TableFinding::Differs(differences);
-            } else if table.history.has_deleted_records {
-                let reason = "records were deleted from its topic, and a sample cannot show whether rows are missing";
-                *finding = TableFinding::Inconclusive(VerdictDoubt::unfinished(reason));
+            match self.count_missing_rows(topic, table).await {
+                Ok(Some(differences)) => *finding = TableFinding::Differs(differences),
+                Ok(None) if table.history.has_deleted_records => {
+                    let reason = "records were deleted from its topic, and a sample cannot show \
+                                  whether rows are missing";
+                    *finding = TableFinding::Inconclusive(VerdictDoubt::unfinished(reason));
+                }
+                Ok(None) => {}
+                Err(fault) => *finding = fault.into(),
             }
         }
         Ok(findings)
@@ -222,11 +226,8 @@ impl ScheduledRun<'_> {
         }
 
         let sql = self.run.source.reconnect(&mut self.run.sql).await?;
-        // A count that exceeds the time limit leaves the result of the sample as it is.
-        let Ok(rows) = count_rows(sql, table.oid, &table.name, i64::MAX.unsigned_abs()).await
-        else {
-            return Ok(None);
-        };
+        let rows = count_rows(sql, table.oid, &table.name, i64::MAX.unsigned_abs()).await;
+        let rows = rows.map_err(|fault| uncounted(table, fault))?;
         self.run.wait_for_delivery().await?;
         let missing = rows.saturating_sub(self.possible_rows(topic, table)?);
         Ok((missing > 0).then(|| RowDifferences {
@@ -241,7 +242,7 @@ impl ScheduledRun<'_> {
         let logs = self.target.open(&[topic])?.pop().ok_or_else(ended)?.logs();
         Ok(logs.iter().any(|log| log.start > 0)
             && !table.history.has_deleted_records
-            && !self.target.keeps_all_keys(topic))
+            && !self.target.keeps_all_keys(topic)?)
     }
 
     /// Returns the most rows that a topic can have, including those that its retention has removed.
@@ -252,6 +253,17 @@ impl ScheduledRun<'_> {
         }
         Ok(window.logs().iter().map(|log| log.end.unsigned_abs()).sum())
     }
+}
+
+/// Returns the error of a table that seems to have more rows than its topic, and whose count has
+/// failed with `cause`.
+fn uncounted(table: &VerifiedTable, cause: Fault) -> Fault {
+    let message = format!(
+        "seems to have more rows than its topic has records, and could not be counted: {}",
+        cause.message
+    );
+    Fault::new(cause.kind, format!("table {}", table.name), message)
+        .remedy(Remedy::run("compare all rows", "tidewire task verify <task>"))
 }
 
 /// Returns the obstacle of a table whose records have all expired.

@@ -141,13 +141,12 @@ impl<'a> TargetCluster<'a> {
         self.last_read.get().bytes
     }
 
-    /// Whether a topic is known to have no retention that deletes records.
-    pub(super) fn keeps_all_keys(&self, topic: &str) -> bool {
-        let described =
-            self.topics.selected_configs(&[topic], &RETENTION_SETTINGS, REQUEST_TIMEOUT);
-        described.into_iter().flatten().any(|(_, settings)| {
-            matches!(settings, Ok(Some(settings)) if minimum_retention(&settings) == Duration::MAX)
-        })
+    /// Whether a topic has no retention that deletes records.
+    pub(super) fn keeps_all_keys(&self, topic: &str) -> Result<bool, Fault> {
+        let mut described =
+            self.topics.selected_configs(&[topic], &RETENTION_SETTINGS, REQUEST_TIMEOUT)?;
+        let settings = described.pop().map(|(_, settings)| settings).transpose()?.flatten();
+        Ok(minimum_retention(&settings.ok_or_else(|| missing(topic))?) == Duration::MAX)
     }
 
     /// Starts a window at the current end of each topic. The last stable offset can be much
@@ -248,10 +247,8 @@ impl<'a> TargetCluster<'a> {
             self.topics.identify(topics, REQUEST_TIMEOUT)?.into_iter().collect();
         let mut partitions = Vec::new();
         for (index, topic) in topics.iter().enumerate() {
-            let identity = found.remove(*topic).transpose()?.flatten().ok_or_else(|| {
-                Fault::new(FaultKind::TargetState, format!("topic {topic}"), "does not exist")
-                    .remedy("check whether the task has failed")
-            })?;
+            let identity =
+                found.remove(*topic).transpose()?.flatten().ok_or_else(|| missing(topic))?;
             partitions.extend((0..identity.partitions).map(|partition| (index, partition)));
         }
 
@@ -266,6 +263,11 @@ impl<'a> TargetCluster<'a> {
         let logs = partitions.into_iter().zip(offsets);
         Ok(logs.map(|((topic, partition), offsets)| Log { topic, partition, offsets }).collect())
     }
+}
+
+fn missing(topic: &str) -> Fault {
+    Fault::new(FaultKind::TargetState, format!("topic {topic}"), "does not exist")
+        .remedy("check whether the task has failed")
 }
 
 fn unread_offsets(reader: &RangeReader) -> i64 {

@@ -2,6 +2,9 @@
 
 use tidewire_cluster_tests::commands;
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::postgres_proxy::Simulation;
+use tidewire_testbed::proxy::KafkaProxy;
+use tidewire_testbed::request_faults::Failure;
 use tidewire_testbed::servers::KafkaOptions;
 use tidewire_testbed::wait;
 
@@ -227,6 +230,51 @@ fn large_table_whose_records_have_all_expired_is_no_problem() -> Result<()> {
     let table = wait_for_table(&task, "t", |table| table["verdict"]["at"].is_string());
     assert_mentions(&table["verdict"]["reason"].to_string(), &["retention has removed"]);
     assert_eq!(task.status()["problemCount"], 0);
+    Ok(())
+}
+
+#[test]
+fn deleted_records_do_not_count_as_expired_while_the_retention_cannot_be_read() -> Result<()> {
+    let kafka = Broker::lease();
+    let proxy = KafkaProxy::in_front_of(&kafka)?;
+    let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 20) g");
+    let builder = CdcTask::named("compared-unread").kafka(&kafka).schema(&schema);
+    let task = builder
+        .cluster(TestCluster::with_flag("target_log_poll=1s,failing_job=1s"))
+        .with(DEBEZIUM)
+        .with(KEYS)
+        .with("target.createTopics: {enabled: true, partitions: 1, configs: {retention.ms: '-1'}}")
+        .with(&format!("target.brokers: ['{}']", proxy.bootstrap()?))
+        .with("snapshot.verifyInterval: none")
+        .start();
+    task.catch_up();
+
+    proxy.injector().failing(&["DescribeConfigs"], Failure::Error, || {
+        kafka.delete_records(&topic_of(&task), 0, 12).unwrap();
+        task.exits("verify", 6, &["configuration of topic"]);
+        task.wait_for_cause("target_logs");
+    });
+    task.exits("verify", 1, &[]);
+    assert_mentions(&task.wait_for_cause("unexplained").to_string(), &["12 missing rows"]);
+    Ok(())
+}
+
+#[test]
+fn sampled_table_whose_rows_cannot_be_counted_has_an_unknown_verdict() -> Result<()> {
+    let builder = CdcTask::named("compared-uncounted").with(DEBEZIUM).with(KEYS);
+    let mut task = builder.with("snapshot.verifyInterval: none").create();
+    let replacements = &[("LIMIT 9223372036854775807)", "LIMIT 1 / 0)")];
+    let proxy = Simulation { replacements, ..Simulation::default() }.in_front_of(&task.address)?;
+    task.set(&format!("source.hosts: [{}]", proxy.hosts()));
+    task.launch("");
+    task.insert(1..=3);
+    task.catch_up();
+    task.sql("UPDATE pg_class SET reltuples = 3e6 WHERE oid = 't'::regclass");
+
+    task.update("snapshot.verifyInterval: 1s");
+    let table = wait_for_table(&task, "t", |table| table["verdict"]["at"].is_string());
+    assert_eq!(table["verdict"]["result"], "unknown", "{table}");
+    assert_mentions(&task.wait_for_cause("unknown").to_string(), &["could not be counted"]);
     Ok(())
 }
 
