@@ -26,7 +26,7 @@ pub(crate) struct PeriodicJob {
     pub(crate) cause: &'static str,
     /// What it means for the user that the job does not work.
     pub(crate) consequence: &'static str,
-    /// How long a round may take before it is overdue.
+    /// How long the rounds since the last success may take in all, before the job is overdue.
     pub(crate) round_limit: Duration,
 }
 
@@ -54,6 +54,9 @@ struct JobState {
     /// Whether that reporter exists. A new pipeline need not have the jobs of the previous one.
     is_running: bool,
     round_began: Option<Instant>,
+    /// The time of the earlier rounds since the last success. A restart cancels a round, so a job
+    /// can hang without any single round being long.
+    unsuccessful: Duration,
     failure: Option<Failure>,
 }
 
@@ -82,7 +85,7 @@ impl JobOutcomes {
         let state = jobs.entry(job.cause).or_insert_with(|| JobState::new(job));
         state.reporter += 1;
         state.is_running = true;
-        state.round_began = None;
+        state.close_round(Instant::now());
         JobReporter { outcomes: self.clone(), job, number: state.reporter }
     }
 
@@ -99,15 +102,35 @@ impl JobOutcomes {
 
 impl JobState {
     fn new(job: &'static PeriodicJob) -> Self {
-        Self { job, reporter: 0, is_running: false, round_began: None, failure: None }
+        Self {
+            job,
+            reporter: 0,
+            is_running: false,
+            round_began: None,
+            unsuccessful: Duration::ZERO,
+            failure: None,
+        }
+    }
+
+    /// Returns how long the rounds since the last success have taken, including a running one.
+    fn time_without_success(&self, now: Instant) -> Duration {
+        let running = self.round_began.map(|began| now.saturating_duration_since(began));
+        self.unsuccessful + running.unwrap_or_default()
+    }
+
+    /// Stops the time of the running round, if there is one.
+    fn close_round(&mut self, now: Instant) {
+        self.unsuccessful = self.time_without_success(now);
+        self.round_began = None;
     }
 
     /// Ends a round, which has succeeded if it has no `faults`. Returns those that the task log
     /// must show.
     fn end_round(&mut self, faults: Vec<Fault>, now: Instant) -> Vec<Fault> {
-        self.round_began = None;
+        self.close_round(now);
         let before = self.failure.take();
         if faults.is_empty() {
+            self.unsuccessful = Duration::ZERO;
             return Vec::new();
         }
 
@@ -147,7 +170,7 @@ impl JobState {
 
     fn overdue_fault(&self, now: Instant) -> Option<Fault> {
         let limit = self.job.round_limit.min(TIMING.max_job_round);
-        if now.saturating_duration_since(self.round_began?) < limit {
+        if self.time_without_success(now) < limit {
             return None;
         }
         let object = format!("job {}", self.job.cause);
@@ -237,7 +260,10 @@ impl JobReporter {
 
 impl Drop for JobReporter {
     fn drop(&mut self) {
-        self.with_state(|state| state.is_running = false);
+        self.with_state(|state| {
+            state.close_round(Instant::now());
+            state.is_running = false;
+        });
     }
 }
 
@@ -297,6 +323,27 @@ mod tests {
 
         let later = Instant::now() + JOB.round_limit;
         assert_eq!(outcomes.problems(later)[0].object, "job group_sync");
+        reporter.end_round(None);
+        assert_eq!(outcomes.problems(later), []);
+    }
+
+    #[test]
+    fn rounds_that_restarts_cancel_add_up_until_one_succeeds() {
+        let outcomes = outcomes();
+        let hanging = outcomes.register(&JOB);
+        let now = Instant::now();
+        hanging.with_state(|state| {
+            state.round_began = Some(now);
+            state.close_round(now + JOB.round_limit / 2);
+        });
+        drop(hanging);
+
+        let reporter = outcomes.register(&JOB);
+        assert_eq!(outcomes.problems(now + JOB.round_limit), [], "a pause does not count");
+        reporter.begin_round();
+        let later = Instant::now() + JOB.round_limit / 2;
+        assert_eq!(outcomes.problems(later)[0].object, "job group_sync");
+
         reporter.end_round(None);
         assert_eq!(outcomes.problems(later), []);
     }
