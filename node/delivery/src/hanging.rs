@@ -13,6 +13,9 @@ pub struct TransactionOwner {
     pub producer_id: i64,
     /// Its `transactional.id`, if a coordinator has an open transaction for it and lists that.
     pub transactional_id: Option<String>,
+    /// The offset of the transaction's first record. It is below the last stable offset if that
+    /// record has been deleted.
+    pub start_offset: i64,
 }
 
 /// The oldest open transaction of a partition.
@@ -33,12 +36,13 @@ impl BlockingTransaction<'_> {
     /// not say whose transaction it is.
     #[must_use]
     pub fn problem(&self, owner: Option<&TransactionOwner>) -> Problem {
-        let Self { brokers, topic, partition, start_offset } = self;
-        let if_hanging = self
-            .find("check whether the transaction hangs")
-            .then(self.abort("only if it is listed as hanging, abort it"));
+        let Self { brokers, topic, partition, .. } = self;
+        let start_offset = owner.map_or(self.start_offset, |owner| owner.start_offset);
+        let if_hanging = self.find("check whether the transaction hangs").then(
+            Self { start_offset, ..*self }.abort("only if it is listed as hanging, abort it"),
+        );
         let (producer, abort) = match owner {
-            Some(TransactionOwner { producer_id, transactional_id: Some(id) }) => {
+            Some(TransactionOwner { producer_id, transactional_id: Some(id), .. }) => {
                 let command = format!(
                     "kafka-transactions.sh --bootstrap-server {brokers} forceTerminateTransaction \
                      --transactionalId {}",

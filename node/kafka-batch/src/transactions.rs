@@ -41,9 +41,14 @@ async fn find_owner(
     let mut connection = connector.open(&metadata.brokers[&leader.broker]).await?;
     let response = connection.call(&request, &[0]).await?;
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    // The last stable offset is never below the log start offset, but a transaction can begin
+    // there. A producer without a transaction has a negative offset.
     let Some(producer) = partitions
         .flat_map(|partition| &partition.active_producers)
-        .find(|producer| producer.current_txn_start_offset == transaction.start_offset)
+        .filter(|producer| {
+            (0..=transaction.start_offset).contains(&producer.current_txn_start_offset)
+        })
+        .min_by_key(|producer| producer.current_txn_start_offset)
     else {
         return Ok(None);
     };
@@ -52,8 +57,11 @@ async fn find_owner(
     let request = ListTransactionsRequest::default()
         .with_producer_id_filters(vec![producer.producer_id])
         .with_state_filters(vec!["Ongoing".into()]);
-    let mut owner =
-        TransactionOwner { producer_id: producer.producer_id.0, transactional_id: None };
+    let mut owner = TransactionOwner {
+        producer_id: producer.producer_id.0,
+        transactional_id: None,
+        start_offset: producer.current_txn_start_offset,
+    };
     for address in metadata.brokers.values() {
         let response = connector.open(address).await?.call(&request, &[0]).await?;
         if let Some(listed) = response.transaction_states.first() {

@@ -81,6 +81,23 @@ fn open_transaction_of_another_producer_is_a_problem_whose_command_aborts_it() -
 }
 
 #[test]
+fn open_transaction_whose_first_record_was_deleted_is_found_by_its_own_offset() -> Result<()> {
+    let task = start_matched();
+    let mut stranger = Writer::start(&task.target, "none", Some("stranger"))?;
+    let start = task.target.end_offsets("orders")?.written[&0];
+    stranger.begin()?;
+    stranger.send("orders", &vec![ProducerRecord::value("uncommitted"); 2])?;
+    task.target.delete_records("orders", 0, start + 1)?;
+
+    // An earlier poll may have seen the whole transaction, so wait for a new owner.
+    task.pause();
+    task.resume();
+    let problem = task.wait_for_cause("target_transaction").to_string();
+    assert_mentions(&problem, &["transactional.id stranger", &format!("at offset {start},")]);
+    Ok(())
+}
+
+#[test]
 fn init_says_that_a_copy_keeps_records_for_longer_than_its_source() -> Result<()> {
     let [source, target] = [Broker::lease(), Broker::lease()];
     source.create_topic("orders", 1, &[("retention.ms", "3600000")])?;
