@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidewire_coordinator_core::leader::comparisons::{ComparisonIntervals, ComparisonSchedule};
+use tidewire_coordinator_core::leader::comparisons::ComparisonSchedule;
 use tidewire_coordinator_core::{
     ClusterState, CommandKind, CopyVerdicts, RaftCommand, Task, TopicResult,
 };
 use tidewire_proto::verify::v1::{ComparedTopic, VerifyTaskRequest};
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
-use tidewire_shared::{Epoch, Remedy, TaskId, TopicHold, TopicVerdict, VerdictKind, WallTime};
+use tidewire_shared::status::verdict::ComparisonIntervals;
+use tidewire_shared::{FaultKind, Remedy, TaskId, TopicHold, TopicVerdict, VerdictKind, WallTime};
 use tidewire_supervisor::fault_point;
 use tokio::time::{Instant, sleep};
 
@@ -137,7 +138,7 @@ impl LeaderHandle {
         (spec.has_schedule() && !due.is_empty()).then_some(due)
     }
 
-    /// Returns the topics that a task's shards report, and passes their suspicions to `schedule`.
+    /// Returns the topics that a task's shards report, and passes their signals to `schedule`.
     /// Returns `None` unless all shards stream without a backlog.
     fn reported_topics(
         &self,
@@ -166,20 +167,22 @@ impl LeaderHandle {
                 return None;
             }
             all.extend(report.partitions.iter().map(|partition| partition.topic.clone()));
-            for (topic, count) in &report.suspected_topics {
-                schedule.note_suspicions(topic, &id, Epoch(report.epoch), *count);
+            for (topic, at_ms) in &report.suspected_topics {
+                let signaled_at = WallTime::from_millis(at_ms.cast_signed());
+                let compared_at = state.verdicts(task.id()).and_then(|all| all.compared_at(topic));
+                schedule.note_signal(topic, &id, signaled_at, compared_at);
             }
         }
         Some(ReportedTopics { comparable: &all - &idle, all })
     }
 
     /// Compares `topics` and stores their verdicts. A topic without a result counts as a transient
-    /// failure. It keeps its verdict until it has failed too often, and then gets the verdict
-    /// `Unknown`.
+    /// failure, unless the comparison has lost its node. It keeps its verdict until it has failed
+    /// too often, and then gets the verdict `Unknown`.
     async fn compare_topics(
         &self,
         id: &TaskId,
-        topics: Vec<String>,
+        mut topics: Vec<String>,
         schedule: &mut ComparisonSchedule,
     ) {
         let began_at = clock::wall_now();
@@ -187,6 +190,12 @@ impl LeaderHandle {
         let error = self.run_comparison(id, &topics, &mut compared).await.err();
 
         let now = clock::wall_now();
+        let finished: BTreeSet<_> = compared.iter().map(|topic| topic.topic.clone()).collect();
+        topics.retain(|topic| !finished.contains(topic));
+        if error.as_ref().is_some_and(is_interruption) {
+            topics.drain(..).for_each(|topic| schedule.interrupt(&topic, now));
+        }
+
         let retry = Remedy::run("try again", "tidewire task verify <task>");
         let (reason, remedy) = match error {
             Some(WorkError::Failed(fault)) => (fault.to_string(), fault.remedy),
@@ -197,9 +206,7 @@ impl LeaderHandle {
             remedy,
             ..TopicVerdict::new(VerdictKind::Unknown, now.as_millis(), reason)
         };
-        let finished: BTreeSet<_> = compared.iter().map(|topic| topic.topic.clone()).collect();
-        let unfinished = topics.into_iter().filter(|topic| !finished.contains(topic));
-        compared.extend(unfinished.map(|topic| ComparedTopic {
+        compared.extend(topics.into_iter().map(|topic| ComparedTopic {
             topic,
             verdict: Some(unknown.clone().into()),
             is_transient: true,
@@ -214,7 +221,7 @@ impl LeaderHandle {
                     continue;
                 }
             } else {
-                schedule.succeed(&result.topic);
+                schedule.succeed(&result.topic, now);
             }
             to_store.push(result);
         }
@@ -301,6 +308,14 @@ impl LeaderHandle {
         if let Err(error) = self.handle.propose(command).await {
             tracing::warn!(%error, "could not store the verdicts of a copy");
         }
+    }
+}
+
+/// Whether an error says nothing about the topics, because the node or the leader has gone.
+fn is_interruption(error: &WorkError) -> bool {
+    match error {
+        WorkError::Failed(fault) => fault.kind == FaultKind::Coordination,
+        _ => matches!(error, WorkError::NotLeader | WorkError::NoNode | WorkError::ResponseLost),
     }
 }
 

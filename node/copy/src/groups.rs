@@ -335,6 +335,20 @@ impl ConsumerGroup {
         if self.is_share { "share" } else { "consumer" }
     }
 
+    /// Returns a partition in which the group goes on reading the source, although its consumers
+    /// have committed on the target, so that its offset there is stale. A group that has moved has
+    /// no members on the source, and gets past the records that it has read there.
+    #[must_use]
+    pub fn stale_partition(&self) -> Option<&PartitionKey> {
+        let mut moved = self.partitions.iter().filter(|(_, offsets)| offsets.has_moved());
+        let stale = moved.find(|(_, offsets)| {
+            let Some(translation) = offsets.translation else { return false };
+            self.on_source == GroupMembership::Active
+                || offsets.target.as_ref().is_some_and(|commit| commit.offset < translation.offset)
+        });
+        stale.map(|(at, _)| at)
+    }
+
     /// Whether consumers have used the group on the target. Its offsets there must then outlive
     /// those on the source, which expire after a move.
     #[must_use]

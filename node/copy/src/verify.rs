@@ -14,6 +14,7 @@ mod tests;
 mod topic;
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use tidewire_shared::{Fault, MapPoint};
 
@@ -23,7 +24,7 @@ use start::find_common_start;
 use tally::PartitionTally;
 
 pub use cursor::CommittedLog;
-pub use sample::{ForeignWatch, PartitionSample, SAMPLE_BYTES, SampleRange, deleted_copies};
+pub use sample::{PartitionSample, SAMPLE_BYTES, SampleRange, deleted_copies};
 pub use tally::{ComparisonOutcome, DifferingOffsets};
 pub use topic::{DoubtKind, PartitionDoubt, TopicFinding, TopicTally, copy_again};
 
@@ -59,7 +60,8 @@ pub struct ComparisonAllowances {
 }
 
 /// Compares two logs up to their ends. The source's end must have been read after the target's.
-/// `map` has the points of the partition's offset map, if there is one.
+/// `map` has the points of the partition's offset map, if the ranges may begin with different
+/// records. `copies` has its [`copied_ranges`](crate::offset_map::copied_ranges).
 ///
 /// # Errors
 /// If a log cannot be read.
@@ -67,9 +69,10 @@ pub fn compare(
     source: impl CommittedLog,
     target: impl CommittedLog,
     map: &[MapPoint],
+    copies: Vec<Range<i64>>,
     allowed: ComparisonAllowances,
 ) -> Result<ComparisonOutcome, Fault> {
-    Comparison::new(source, target, allowed, WINDOW_RECORDS).run(map)
+    Comparison { copies, ..Comparison::new(source, target, allowed, WINDOW_RECORDS) }.run(map)
 }
 
 struct Comparison<S, T> {
@@ -77,6 +80,9 @@ struct Comparison<S, T> {
     target: LogCursor<T>,
     /// The source offset up to which the target is expected to have the records.
     expected_end: i64,
+    /// The source offset after the last record that was tallied.
+    next_source: i64,
+    copies: Vec<Range<i64>>,
     window: usize,
     tally: PartitionTally,
 }
@@ -86,7 +92,8 @@ impl<S: CommittedLog, T: CommittedLog> Comparison<S, T> {
         let source = LogCursor::new(source, window);
         let target = LogCursor::new(target, window);
         let expected_end = if allowed.is_cut_over { i64::MAX } else { allowed.copied };
-        Self { source, target, expected_end, window, tally: PartitionTally::new(allowed) }
+        let tally = PartitionTally::new(allowed);
+        Self { source, target, expected_end, next_source: 0, copies: Vec::new(), window, tally }
     }
 
     fn run(mut self, map: &[MapPoint]) -> Result<ComparisonOutcome, Fault> {
@@ -97,12 +104,13 @@ impl<S: CommittedLog, T: CommittedLog> Comparison<S, T> {
 
         while let (Some(source), Some(target)) = (self.source.peek()?, self.target.peek()?) {
             if target.is_foreign {
-                self.tally.only_in_target(&target);
+                self.tally.only_in_target(&target, false);
                 self.target.advance();
                 continue;
             }
             if is_copy_of(&target, &source) {
                 self.tally.matched(&source);
+                self.next_source = source.offset + 1;
                 self.source.advance();
                 self.target.advance();
                 continue;
@@ -165,13 +173,22 @@ impl<S: CommittedLog, T: CommittedLog> Comparison<S, T> {
     }
 
     /// Tallies the records before these offsets, which only one side has.
+    ///
+    /// If the source has offsets without a record there, it may have compacted the originals of
+    /// copies, whatever its `cleanup.policy` is now.
     fn tally_gap(&mut self, source_end: i64, target_end: i64) -> Result<(), Fault> {
+        let mut unused_offsets = source_end.min(self.tally.copied()) - self.next_source;
         while let Some(record) = self.source.peek()?.filter(|record| record.offset < source_end) {
             self.tally.only_in_source(&record);
+            unused_offsets -= 1;
+            self.next_source = record.offset + 1;
             self.source.advance();
         }
         while let Some(record) = self.target.peek()?.filter(|record| record.offset < target_end) {
-            self.tally.only_in_target(&record);
+            let next = self.copies.partition_point(|copies| copies.end <= record.offset);
+            let is_copy = self.copies.get(next).is_some_and(|at| at.contains(&record.offset));
+            self.tally.only_in_target(&record, is_copy && unused_offsets > 0);
+            unused_offsets -= i64::from(is_copy);
             self.target.advance();
         }
         self.tally.close_gap();

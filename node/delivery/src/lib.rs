@@ -18,9 +18,7 @@
 //! * [`throttle`], [`memory`]: rate limits, and the memory budget of a node.
 //! * [`obstacles`], [`waits`]: what keeps a shard from delivering, and what it spends its time on.
 //! * [`hanging`]: how to end a transaction that its coordinator has forgotten.
-//! * [`log_ends`]: whether a target partition has lost records, or got those of another producer.
-//! * [`log_watch`]: whether it has deleted records too early, or stays behind an open transaction.
-//! * [`signals`]: when such an observation starts a comparison.
+//! * [`target_logs`]: whether a target topic has lost records, or got those of another producer.
 //! * [`acl_command`]: the command that grants a missing right.
 //! * [`isolation`]: the servers from which a drill has cut the node off.
 
@@ -30,8 +28,6 @@ pub mod hanging;
 pub mod isolation;
 pub mod leased;
 pub mod lineage;
-pub mod log_ends;
-pub mod log_watch;
 pub mod memory;
 pub mod new_topic;
 pub mod obstacles;
@@ -40,9 +36,9 @@ pub mod precheck;
 pub mod record_batch;
 pub mod send_queue;
 pub mod shard_record;
-pub mod signals;
 pub mod startup;
 pub mod succession;
+pub mod target_logs;
 pub mod throttle;
 pub mod transaction;
 pub mod varint;

@@ -5,6 +5,8 @@
 //! owner would resume from it. The two differ only with at_least_once, whose positions the
 //! coordinators store.
 
+mod sent;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,6 +24,7 @@ use tidewire_shared::status::report::{Counters, PositionHint};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity, TableOid, WallTime};
 use tokio::sync::{Notify, watch};
 
+use self::sent::SentRecords;
 use super::backfill::TableStatus;
 use super::dead_letters::DeadLetterReporter;
 use super::monitor::WalEnd;
@@ -59,6 +62,7 @@ pub(crate) struct PostgresWriter {
     dead_letters: DeadLetterReporter,
     /// Statistics of the uncommitted records.
     pending: Pending,
+    sent: SentRecords,
     /// Whether source transactions are delivered atomically.
     atomic: bool,
     /// The commit LSN of a source transaction that has already been delivered in part.
@@ -137,6 +141,7 @@ impl PostgresWriter {
             pool: parts.pool,
             dead_letters: parts.dead_letters,
             pending: Pending::default(),
+            sent: SentRecords::default(),
             server_end: Lsn::ZERO,
             unpersisted: VecDeque::new(),
             persisted: parts.persisted,
@@ -188,7 +193,7 @@ impl PostgresWriter {
                 None => sink.add_topic(&SinkTopic { name: pin.name.clone(), compression: None }),
             }
             sink.note_pin(&pin.name, adopted.clone());
-            self.context.state.log_ends().lock().add(pin);
+            self.context.telemetry.target_logs.lock().add(pin);
             self.progress.set_pin(pin.clone());
             self.watched_pins.set(pin.clone());
         }
@@ -287,15 +292,14 @@ impl PostgresWriter {
     /// Notes the target offsets of a transaction's records, which reveal a truncated log and other
     /// producers.
     fn take_acknowledged(&self, sink: &Sink) {
-        let log_ends = self.context.state.log_ends();
-        let mut log_ends = log_ends.lock();
+        let mut logs = self.context.telemetry.target_logs.lock();
         for (tag, offsets) in sink.queue().take_acknowledged() {
             let topic = &self.topics[tag % (1 << TOPIC_BITS)].pin.name;
             if let Ok(partition) = u32::try_from(tag >> TOPIC_BITS) {
-                log_ends.acknowledge(topic, partition, offsets);
+                logs.acknowledge(topic, partition, offsets);
             }
         }
-        log_ends.end_transaction();
+        logs.end_transaction();
     }
 
     fn log_dead_letters(&mut self) {
@@ -372,6 +376,7 @@ impl RouteWriter for PostgresWriter {
         for record in &batch.records {
             self.send(&batch, record, &mut headers, writer)?;
         }
+        self.sent.add(&batch.records);
         if let Some(first_error) = &batch.first_rejection {
             self.pending.first_error.get_or_insert_with(|| first_error.clone());
         }
@@ -433,6 +438,10 @@ impl RouteWriter for PostgresWriter {
     }
 
     fn seal(&mut self) -> Result<(), Fault> {
+        let mut logs = self.context.telemetry.target_logs.lock();
+        self.sent.drain(|topic, partition, records| {
+            logs.expect(&self.topics[topic].pin.name, partition, records);
+        });
         self.progress.seal().map(drop)
     }
 

@@ -30,7 +30,6 @@ use super::tables::{ResolvedTopics, TopicResolver, policy};
 use crate::lease::Lease;
 use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::{TargetSide, existing, idempotence_for, step_out_of_order};
 use crate::runtime::telemetry::ShardTelemetry;
@@ -67,7 +66,7 @@ impl<'a> PostgresStartup<'a> {
         Ok(Self {
             task,
             source: SourceSide::new(task, assignment, cluster, state.clone())?,
-            target: target(task, assignment, cluster, node, state.log_ends())?,
+            target: target(task, assignment, cluster, node)?,
             assignment,
             updates,
             topics: None,
@@ -85,7 +84,6 @@ fn target(
     assignment: &ShardAssignment,
     cluster: &ClusterId,
     node: &NodeName,
-    log_ends: SharedLogEnds,
 ) -> Result<TargetSide, Fault> {
     // Leave room for dead letters, which can exceed a very small record size limit.
     let max_record_bytes = match task.on_bad_record {
@@ -95,7 +93,6 @@ fn target(
         BadRecord::Stop => task.limits.record_bytes,
     };
     let mut target = TargetSide::new(assignment, cluster, node, max_record_bytes)?;
-    target.log_ends = Some(log_ends);
     target.provenance.source = Some(SourceDatabase {
         name: task.source.database.clone(),
         hosts: task.source.hosts.clone(),

@@ -1,21 +1,24 @@
-//! Finds the copies that a target has deleted before its retention allowed it, without reading any
-//! record.
+//! Finds the copies that a target has deleted before its retention allowed it. Records are read
+//! only where the offsets suggest that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidewire_copy::PartitionKey;
 use tidewire_copy::verify::deleted_copies;
-use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention};
+use tidewire_delivery::target_logs::{RETENTION_SETTINGS, TopicRetention};
+use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_shared::{Fault, RetryClass};
+use tidewire_kafka::{FetchedItem, IsolationLevel, SourcePartition};
+use tidewire_shared::{Fault, FaultKind};
 
 use super::groups::REQUEST_TIMEOUT;
 use super::maps::MappedPartition;
 use crate::clock::wall_now;
+use crate::runtime::target_logs::LogSize;
 
-/// How far the brokers' clocks may be ahead of the node's.
-const CLOCK_SKEW: Duration = Duration::from_mins(1);
+/// How long the source is searched for a record that is too young to have expired.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The records of one partition that the source still has, and whose copies are gone.
 pub(super) struct Deletion {
@@ -25,8 +28,16 @@ pub(super) struct Deletion {
     pub(super) records: u64,
 }
 
+/// A partition whose target has deleted copies.
+struct TrimmedPartition<'a> {
+    at: &'a PartitionKey,
+    mapped: &'a MappedPartition,
+    /// The log start offset of the target.
+    start: i64,
+}
+
 /// Returns the early deletions in some `partitions`. A deletion is early if the source record is
-/// younger than the minimum retention of the target topic.
+/// younger than the target's `retention.ms`, and the target is smaller than its `retention.bytes`.
 pub(super) fn early_deletions<'m>(
     source: &KafkaAdmin,
     target: &KafkaAdmin,
@@ -39,56 +50,91 @@ pub(super) fn early_deletions<'m>(
         .collect();
     let starts = target.all_offsets(&names, OffsetSpec::Earliest)?;
     let trimmed = partitions.into_iter().zip(starts);
-    let trimmed: Vec<_> =
-        trimmed.filter(|((_, mapped), start)| deleted_copies(&mapped.map, 0, *start) > 0).collect();
+    let trimmed = trimmed.map(|((at, mapped), start)| TrimmedPartition { at, mapped, start });
+    let trimmed: Vec<_> = trimmed.filter(|partition| partition.deleted_from(0) > 0).collect();
 
-    let topics: BTreeSet<_> =
-        trimmed.iter().map(|((_, mapped), _)| mapped.target_topic.as_str()).collect();
-    let mut retention = BTreeMap::new();
+    let topics: BTreeSet<_> = trimmed.iter().map(|partition| partition.target().0).collect();
+    let mut retentions = BTreeMap::new();
     for (topic, settings) in
         target.selected_configs(&Vec::from_iter(topics), &RETENTION_SETTINGS, REQUEST_TIMEOUT)?
     {
-        let settings = match settings {
-            // A retention that the user may not see guarantees nothing.
-            Err(fault) if fault.retry_class() == RetryClass::Permanent => None,
-            settings => settings?,
-        };
-        retention.insert(topic, minimum_retention(&settings.unwrap_or_default()));
+        retentions.insert(topic, TopicRetention::of(&settings?.unwrap_or_default()));
     }
 
     let mut deletions = BTreeMap::new();
-    for ((at, mapped), start) in trimmed {
-        let max_age = retention[&mapped.target_topic].saturating_sub(CLOCK_SKEW);
-        if !max_age.is_zero()
-            && let Some(first_young) = first_retained(source, at, max_age)?
-            && let records @ 1.. = deleted_copies(&mapped.map, first_young, start)
+    for partition in trimmed {
+        let retention = retentions[&partition.mapped.target_topic];
+        if !retention.time.is_zero()
+            && let Some(first) = partition.first_young_record(source, retention)?
+            && !partition.may_have_reached(target, retention.bytes)?
         {
-            let first = mapped
-                .map
-                .last_pass()
-                .first()
-                .map_or(first_young, |point| first_young.max(point.source));
-            deletions.insert(at.clone(), Deletion { first, records });
+            let deletion = Deletion { first, records: partition.deleted_from(first) };
+            deletions.insert(partition.at.clone(), deletion);
         }
     }
     Ok(deletions)
 }
 
-/// Returns the first source offset whose record is younger than `age`.
-fn first_retained(
-    source: &KafkaAdmin,
-    at: &PartitionKey,
-    age: Duration,
-) -> Result<Option<i64>, Fault> {
-    let (topic, partition) = at;
-    let since_ms = (wall_now() - age).as_millis();
-    // An unlimited retention reaches back before 1970, and so covers every record.
-    if since_ms <= 0 {
-        return Ok(source
-            .all_offsets(&[(topic.as_str(), *partition)], OffsetSpec::Earliest)?
-            .pop());
+impl TrimmedPartition<'_> {
+    fn target(&self) -> (&str, u32) {
+        let (_, number) = self.at;
+        (&self.mapped.target_topic, *number)
     }
-    let found =
-        source.offsets_for_times(&[(topic.as_str(), *partition, since_ms)], REQUEST_TIMEOUT)?.pop();
-    Ok(found.transpose()?.flatten())
+
+    /// Returns how many copies of the source offsets from `first` on are gone at least.
+    fn deleted_from(&self, first: i64) -> u64 {
+        deleted_copies(&self.mapped.map, first, self.start)
+    }
+
+    /// Returns the offset of the first source record whose copy is gone, although it is too young
+    /// for `retention`. A lookup by time only says where to begin, because it also finds
+    /// transaction markers and aborted records.
+    fn first_young_record(
+        &self,
+        source: &KafkaAdmin,
+        retention: TopicRetention,
+    ) -> Result<Option<i64>, Fault> {
+        let (topic, number) = self.at;
+        let since_ms = retention.oldest_retained(wall_now()).as_millis();
+        let found = source.offsets_for_times(&[(topic, *number, since_ms)], REQUEST_TIMEOUT)?.pop();
+        let Some(found) = found.transpose()?.flatten() else { return Ok(None) };
+        let first_copied = self.mapped.map.last_pass().first().map_or(0, |point| point.source);
+        let found = found.max(first_copied);
+        if self.deleted_from(found) == 0 {
+            return Ok(None);
+        }
+
+        let mut young = None;
+        let from = [SourcePartition::new(topic, *number, found)];
+        let finished = scan(source.settings(), &from, SEARCH_TIMEOUT, &|| false, |_, item| {
+            let FetchedItem::Record(record) = item else { return false };
+            let is_deleted = self.deleted_from(record.offset) > 0;
+            let is_young = record.timestamp.millis() >= since_ms;
+            young = (is_deleted && is_young).then_some(record.offset);
+            is_deleted && !is_young
+        })?;
+        if finished.is_empty() {
+            let object = format!("topic {topic}, partition {number}");
+            let message = "could not be searched in time for records whose copies have not expired";
+            return Err(Fault::new(FaultKind::SourceBusy, object, message));
+        }
+        Ok(young)
+    }
+
+    /// Whether the target partition may have the size `limit`. If its records are too many to read,
+    /// the larger of two estimates has to be well below the limit.
+    fn may_have_reached(&self, target: &KafkaAdmin, limit: Option<u64>) -> Result<bool, Fault> {
+        let Some(limit) = limit else { return Ok(false) };
+        let latest = OffsetSpec::Latest(IsolationLevel::Uncommitted);
+        let end = target.all_offsets(&[self.target()], latest)?[0];
+        let size = LogSize::read(target.settings(), self.target(), self.start..end)?;
+        if !size.is_estimate {
+            return Ok(size.bytes >= limit);
+        }
+
+        let points = &self.mapped.map.points;
+        let deleted = points.iter().rfind(|point| point.target <= self.start);
+        let [deleted, copied] = [deleted, points.last()].map(|at| at.map_or(0, |at| at.bytes));
+        Ok(size.bytes.max(copied.abs_diff(deleted)).saturating_mul(2) >= limit)
+    }
 }

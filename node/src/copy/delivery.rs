@@ -177,11 +177,19 @@ impl CopyWriter {
     /// startup finds out whether committed copies were lost too.
     fn take_acknowledged(&mut self, sink: &Sink) -> Result<(), Fault> {
         let mut written_slots = BTreeSet::new();
-        for (slot, offsets) in sink.queue().take_acknowledged() {
-            written_slots.insert(slot);
-            self.slots.get_mut(slot).ok_or_else(unknown_slot)?.recorder.acknowledge(offsets);
-        }
         let RecordAdmission { state, topics, .. } = &self.checks.admission;
+        let mut logs = self.telemetry.target_logs.lock();
+        for (number, offsets) in sink.queue().take_acknowledged() {
+            written_slots.insert(number);
+            let slot = self.slots.get_mut(number).ok_or_else(unknown_slot)?;
+            logs.acknowledge(&topics[slot.target].copied.target, slot.partition, offsets.clone());
+            slot.recorder.acknowledge(offsets);
+        }
+        if self.checks.delivery == Delivery::ExactlyOnce {
+            logs.end_transaction();
+        }
+        drop(logs);
+
         let mut outcome = Ok(());
         for slot in written_slots.into_iter().map(|number| &self.slots[number]) {
             let Some(offset) = slot.recorder.reused_offset() else { continue };

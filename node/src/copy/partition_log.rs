@@ -14,13 +14,11 @@ use tidewire_kafka::{
 use tidewire_shared::{Fault, FaultKind};
 
 use super::nullable_len;
+use crate::runtime::target_logs::LogSize;
 
 /// Receives a description of the current read. An error ends the read.
 pub(super) type ReadProgress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
 
-/// The most bytes that a record takes in a log beyond its contents. That maximum is reached if the
-/// record is alone in its batch.
-const RECORD_OVERHEAD_BYTES: u64 = 200;
 /// How long the broker may hold a fetch. It is short, because a new partition is fetched only after
 /// the pending fetch of the previous one.
 const FETCH_WAIT: Duration = Duration::from_millis(20);
@@ -105,7 +103,7 @@ impl PartitionLog<'_, '_> {
     /// and to the schema sample.
     fn summarize(&mut self, record: &SourceRecord<'_>) -> LogRecord {
         let SourceRecord { offset, timestamp, key, value, .. } = *record;
-        let mut bytes = nullable_len(key) + nullable_len(value) + RECORD_OVERHEAD_BYTES;
+        let mut bytes = nullable_len(key) + nullable_len(value) + LogSize::RECORD_OVERHEAD_BYTES;
         // The headers are added to `bytes` while the fingerprint reads them.
         let headers = record
             .headers

@@ -1,20 +1,16 @@
 //! The part that compares the end of each target partition with its offset map, to find lost
 //! records and those of other producers.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_copy::PartitionKey;
-use tidewire_copy::verify::ForeignWatch;
-use tidewire_delivery::signals::{ComparisonSignal, SignalWaits};
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::documents::spec::KafkaTask;
 
 use super::map_keeper::RecentMaps;
 use super::maps::PartitionMaps;
 use super::truncation::{TargetOffsets, target_ends};
-use crate::clock::monotonic_now;
+use crate::clock::wall_now;
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::monitor::TARGET_OFFSETS;
@@ -28,9 +24,8 @@ pub(crate) struct TargetEndCheck {
     recent: RecentMaps,
     /// The maps as of the last round.
     maps: PartitionMaps,
-    /// The watch of each partition for the records of other producers.
-    foreign: BTreeMap<PartitionKey, ForeignWatch>,
-    waits: SignalWaits,
+    /// The value of `verifyInterval`.
+    interval: Duration,
     telemetry: ShardTelemetry,
 }
 
@@ -42,13 +37,7 @@ impl TargetEndCheck {
         telemetry: ShardTelemetry,
     ) -> Self {
         let maps = recent.current();
-        let foreign = maps.iter().map(|(at, mapped)| (at.clone(), ForeignWatch::new(&mapped.map)));
-        let foreign = foreign.collect();
-        let waits = SignalWaits {
-            first: TIMING.automatic_repair,
-            longest: task.verify_interval.duration(),
-        };
-        Self { target, recent, maps, foreign, waits, telemetry }
+        Self { target, recent, maps, interval: task.verify_interval.duration(), telemetry }
     }
 
     /// Requests a restart if a partition ends before its last copied record. Nothing else reveals
@@ -59,29 +48,27 @@ impl TargetEndCheck {
         }
     }
 
-    /// Raises a signal for each target topic in which other producers have written.
-    fn check_for_foreign_records(&mut self, ends: &TargetOffsets) {
-        let signals = &mut self.telemetry.target_logs.lock().signals;
-        for (at, mapped) in &self.maps {
-            let watch =
-                self.foreign.entry(at.clone()).or_insert_with(|| ForeignWatch::new(&mapped.map));
-            if ends.get(at).is_some_and(|end| watch.observe(&mapped.map, *end)) {
-                signals.raise(mapped.target_topic.clone(), ComparisonSignal::ForeignRecords);
-            }
+    /// Passes the ends to the search for the records of other producers.
+    fn observe(&self, ends: &TargetOffsets) {
+        let mut logs = self.telemetry.target_logs.lock();
+        for (at @ (_, partition), end) in ends {
+            logs.observe_end(&self.maps[at].target_topic, *partition, *end);
         }
     }
 
-    /// Asks the leader to compare the topics whose signals are due.
-    fn report_suspicions(&self) {
-        let due = self.telemetry.target_logs.lock().signals.take_due(self.waits, monotonic_now());
-        let due: BTreeSet<_> = due.into_iter().map(|(topic, _)| topic).collect();
-        let suspected = self.maps.iter().filter(|(_, mapped)| due.contains(&mapped.target_topic));
-        let suspected: BTreeSet<_> = suspected.map(|((topic, _), _)| topic).collect();
-        self.telemetry.status.update(|report| {
-            for topic in suspected {
-                *report.suspected_topics.entry(topic.clone()).or_default() += 1;
-            }
+    /// Tells the leader when each topic last had a signal. The regular comparisons have covered a
+    /// signal that is older than their interval.
+    fn report_signals(&self) {
+        let now = wall_now();
+        let mut logs = self.telemetry.target_logs.lock();
+        logs.date_signals(now);
+        let times = self.maps.iter().filter_map(|((topic, _), mapped)| {
+            let at = logs.signaled_at(&mapped.target_topic)?;
+            (now.since(at) < self.interval).then(|| (topic.clone(), at.as_millis().unsigned_abs()))
         });
+        let times = times.collect();
+        drop(logs);
+        self.telemetry.status.update(|report| report.suspected_topics = times);
     }
 }
 
@@ -98,9 +85,9 @@ impl BlockingPart for TargetEndCheck {
         let ends = target_ends(&self.target, &self.maps);
         if let Ok(ends) = &ends {
             self.check_for_loss(ends);
-            self.check_for_foreign_records(ends);
+            self.observe(ends);
         }
-        self.report_suspicions();
+        self.report_signals();
         ends.map(|_| None)
     }
 }

@@ -3,24 +3,20 @@
 //! A pin is the ID and the partition count of a topic, as the shard's position records them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tidewire_delivery::log_ends::{LogEnds, StoredEnds};
 use tidewire_delivery::obstacles::ObstacleSide;
-use tidewire_delivery::signals::ComparisonSignal;
 use tidewire_delivery::startup::{PinPolicy, TopicDifference, TopicPin};
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_kafka::{IsolationLevel, TopicIdentityChecker, topics};
-use tidewire_proto::position::v1 as pb;
-use tidewire_shared::{Fault, FaultKind, TopicId};
+use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::watch;
 
 use super::exit::{PartResult, PipelineExit, RestartReason};
 use super::jobs::{JobReporter, PeriodicJob};
 use super::kill::KillSwitch;
 use super::periodic::BlockingPart;
-use super::target_logs::LogPoll;
+use super::target_logs::LogPoller;
 use super::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
 
@@ -46,26 +42,6 @@ pub(crate) static TARGET_OFFSETS: PeriodicJob =
 pub(crate) fn topic_check_interval(topics: usize) -> Duration {
     let seconds = u64::try_from(topics / TOPIC_CHECKS_PER_SECOND).unwrap_or(u64::MAX);
     Duration::from_secs(seconds).clamp(MIN_TOPIC_CHECK_INTERVAL, MAX_TOPIC_CHECK_INTERVAL)
-}
-
-/// A shared handle to the known end offsets of a shard's target partitions.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SharedLogEnds(Arc<Mutex<LogEnds>>);
-
-impl SharedLogEnds {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, LogEnds> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Adopts the ends in the pins of a position record.
-    pub(super) fn restore(&self, pins: &[pb::TopicPin]) {
-        let mut ends = self.lock();
-        for pin in pins {
-            let offsets = pin.end_offsets.clone().into_iter().collect();
-            let stored = StoredEnds { offsets, is_truncated: pin.is_truncated };
-            ends.restore(&pin.name, TopicId(pin.id_high, pin.id_low), stored);
-        }
-    }
 }
 
 /// A shared handle to the pins of the topics that a pipeline writes to.
@@ -107,11 +83,12 @@ pub(crate) struct TargetMonitor {
     pub(crate) policy: PinPolicy,
     /// Receives the partition counts of the topics that have grown, until `pins` has those counts.
     pub(crate) grown: watch::Sender<BTreeMap<String, u32>>,
-    /// Receives the polled end offsets, if the route has them polled here.
-    pub(crate) log_ends: Option<(SharedLogEnds, JobReporter)>,
+    /// Reports the polls of the end offsets. Absent for a copy, whose shards poll only their own
+    /// partitions.
+    pub(crate) end_polls: Option<JobReporter>,
     /// When the end offsets were last polled.
     pub(crate) polled_at: Option<Instant>,
-    pub(crate) log_polls: JobReporter,
+    pub(crate) logs: LogPoller,
     pub(crate) telemetry: ShardTelemetry,
     pub(crate) kill: KillSwitch,
 }
@@ -166,38 +143,25 @@ impl TargetMonitor {
             partitions.extend((0..pin.partitions).map(|number| (pin.name.as_str(), number)));
         }
 
-        if let Some((log_ends, reporter)) = &self.log_ends
+        if let Some(reporter) = &self.end_polls
             && self.polled_at.is_none_or(|at| at.elapsed() >= TIMING.end_offsets_poll)
         {
-            reporter.run_blocking(|| self.poll_ends(&partitions, log_ends).err());
+            reporter.run_blocking(|| self.poll_ends(&partitions).err());
             self.polled_at = Some(Instant::now());
         }
-        if self.telemetry.target_logs.is_due(partitions.len()) {
-            let target = self.identity.topics();
-            let poll = LogPoll { target, partitions: &partitions, telemetry: &self.telemetry };
-            self.log_polls.run_blocking(|| poll.run().err());
-        }
+        self.logs.poll(self.identity.topics(), &partitions);
     }
 
-    /// Records the end offsets in `log_ends`, and raises a signal for each topic to which another
-    /// producer has written.
-    fn poll_ends(&self, partitions: &[(&str, u32)], log_ends: &SharedLogEnds) -> Result<(), Fault> {
+    fn poll_ends(&self, partitions: &[(&str, u32)]) -> Result<(), Fault> {
         let latest = OffsetSpec::Latest(IsolationLevel::Uncommitted);
         let ends = self.identity.topics().all_offsets(partitions, latest)?;
-        let mut log_ends = log_ends.lock();
+        let mut logs = self.telemetry.target_logs.lock();
         // Discard the offsets once this pipeline has stopped: the next one may already watch a new
         // topic of the same name.
         if !self.kill.is_tripped() {
             for ((topic, partition), end) in partitions.iter().zip(ends) {
-                log_ends.observe(topic, *partition, end);
+                logs.observe_end(topic, *partition, end);
             }
-        }
-        for topic in log_ends.take_foreign() {
-            self.telemetry
-                .target_logs
-                .lock()
-                .signals
-                .raise(topic, ComparisonSignal::ForeignRecords);
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ use super::blocking::blocking;
 use super::data_path::PathChoice;
 use super::delivery::SharedSizeLimit;
 use super::kill::KillSwitch;
-use super::monitor::{SharedLogEnds, TARGET_OFFSETS, TargetMonitor, WatchedPins};
+use super::monitor::{TARGET_OFFSETS, TargetMonitor, WatchedPins};
 use super::positions::{
     DetailLog, PositionWriter, StoredPosition, WriterProvenance, entry, report as report_position,
     standalone_record, tables_of,
@@ -39,7 +39,7 @@ use super::positions_scan::written_topic;
 use super::sink::{FencedSink, LeasedSink, Sink};
 use super::spare_producer::{IdleProducer, ProducerOrigin, SpareProducer};
 use super::startup::StartupProgress;
-use super::target_logs::TARGET_LOGS;
+use super::target_logs::{LogPoller, SharedTargetLogs};
 use super::telemetry::ShardTelemetry;
 use crate::lease::Lease;
 
@@ -78,9 +78,10 @@ pub(crate) struct TargetSide {
     read: Option<PositionRead>,
     details: DetailLog,
     pub(crate) progress: StartupProgress,
-    /// The known end offsets of the target partitions. Absent for a copy, which checks its offset
-    /// maps instead.
-    pub(crate) log_ends: Option<SharedLogEnds>,
+    /// What is known about the logs of the topics. A work order only carries it over.
+    pub(crate) logs: SharedTargetLogs,
+    /// Whether the task compares its topics without a request.
+    has_schedule: bool,
     pub(crate) provenance: WriterProvenance,
 }
 
@@ -120,7 +121,8 @@ impl TargetSide {
             read: None,
             details: DetailLog::default(),
             progress: StartupProgress::default(),
-            log_ends: None,
+            logs: SharedTargetLogs::default(),
+            has_schedule: assignment.spec.has_schedule(),
             provenance: WriterProvenance::default(),
         })
     }
@@ -198,8 +200,8 @@ impl TargetSide {
         })
         .await?;
 
-        if let Some((log_ends, record)) = self.log_ends.as_ref().zip(read.record.as_ref()) {
-            log_ends.restore(&record.topics);
+        if let Some(record) = &read.record {
+            self.logs.restore(&record.topics);
         }
         let pins = read.record.iter().flat_map(|record| &record.topics);
         // A time of 0 means that the first offsets of the topic are unknown.
@@ -382,7 +384,7 @@ impl TargetSide {
             details: self.details.clone(),
             splitter: Default::default(),
             provenance: self.provenance.clone(),
-            log_ends: self.log_ends.clone(),
+            logs: self.logs.clone(),
             changed_pins: BTreeSet::new(),
         })
     }
@@ -441,6 +443,7 @@ impl TargetSide {
         telemetry: &ShardTelemetry,
         kill: &KillSwitch,
     ) -> TargetMonitor {
+        self.logs.lock().watch(&claim.topics);
         let written: BTreeSet<&str> = written.iter().map(|topic| topic.name.as_str()).collect();
         let pins = claim.topics.iter().filter(|pin| written.contains(pin.name.as_str()));
         TargetMonitor {
@@ -448,12 +451,10 @@ impl TargetSide {
             pins: WatchedPins::new(pins),
             policy,
             grown: tokio::sync::watch::Sender::default(),
-            log_ends: self
-                .log_ends
-                .clone()
-                .map(|ends| (ends, telemetry.jobs.register(&TARGET_OFFSETS))),
+            end_polls: (policy != PinPolicy::Mirrored)
+                .then(|| telemetry.jobs.register(&TARGET_OFFSETS)),
             polled_at: None,
-            log_polls: telemetry.jobs.register(&TARGET_LOGS),
+            logs: LogPoller::new(telemetry, self.has_schedule),
             telemetry: telemetry.clone(),
             kill: kill.clone(),
         }

@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, Problem, TaskName};
 use super::jobs::JobOutcomes;
 use super::stage_timer::StageTimer;
 use super::status::StatusRecorder;
-use super::target_logs::TargetLogs;
+use super::target_logs::SharedTargetLogs;
 use crate::task_log::ShardLog;
 
 /// The status and the log of one shard under one epoch. Its methods write to both.
@@ -17,7 +17,7 @@ pub(crate) struct ShardTelemetry {
     pub(crate) log: ShardLog,
     pub(crate) timer: StageTimer,
     pub(crate) jobs: JobOutcomes,
-    pub(crate) target_logs: TargetLogs,
+    pub(crate) target_logs: SharedTargetLogs,
 }
 
 impl ShardTelemetry {
@@ -25,7 +25,7 @@ impl ShardTelemetry {
         let timer = StageTimer::new();
         let jobs = JobOutcomes::new(log.clone());
         let status = StatusRecorder::new(task, report, timer.clone(), jobs.clone());
-        Self { status, log, timer, jobs, target_logs: TargetLogs::default() }
+        Self { status, log, timer, jobs, target_logs: SharedTargetLogs::default() }
     }
 
     /// Replaces the problems that have this `cause`, and logs the new ones.

@@ -1,7 +1,7 @@
 //! Starts and stops shard supervisors on the leader's commands. At most one supervisor runs per
 //! shard.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_proto::node::v1 as pb;
@@ -12,20 +12,15 @@ use tokio_util::sync::CancellationToken;
 use super::ShardCommand;
 use super::supervisor::{NodeContext, ShardSupervisor};
 use crate::runtime::assignment::ShardAssignment;
-use crate::runtime::target_logs::TargetLogs;
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// Capacity of the queue of leader commands, of which each shard gets a few.
 pub(crate) const COMMAND_CAPACITY: usize = 256;
-/// The most stopped shards whose knowledge of their target is kept for their next epoch.
-const MAX_STOPPED_SHARDS: usize = 256;
 
 /// Holds the supervisors of this node.
 pub(crate) struct ShardManager {
     context: NodeContext,
     running: BTreeMap<ShardId, RunningShard>,
-    /// The shards that have stopped last, oldest first.
-    stopped: VecDeque<StoppedShard>,
     outbox: mpsc::Sender<pb::from_node::Message>,
 }
 
@@ -56,17 +51,9 @@ impl RunningShard {
     }
 }
 
-/// What a shard has seen of its target. With it, the next epoch notices what other clients have
-/// done there in between.
-struct StoppedShard {
-    shard: ShardId,
-    epoch: Epoch,
-    target_logs: TargetLogs,
-}
-
 impl ShardManager {
     pub(crate) fn new(context: NodeContext, outbox: mpsc::Sender<pb::from_node::Message>) -> Self {
-        Self { context, running: BTreeMap::new(), stopped: VecDeque::new(), outbox }
+        Self { context, running: BTreeMap::new(), outbox }
     }
 
     /// Handles commands until the node shuts down, then stops every shard.
@@ -91,12 +78,7 @@ impl ShardManager {
     }
 
     fn handle(&mut self, command: ShardCommand) {
-        let ended = self
-            .running
-            .extract_if(.., |_, running| running.revoked && running.ended.is_cancelled());
-        for (shard, running) in ended.collect::<Vec<_>>() {
-            self.note_stopped(shard, &running);
-        }
+        self.running.retain(|_, running| !(running.revoked && running.ended.is_cancelled()));
 
         match command {
             ShardCommand::Run(assignment) => self.assign(*assignment),
@@ -108,22 +90,6 @@ impl ShardManager {
                 self.context.prepare(*spec);
             }
         }
-    }
-
-    fn note_stopped(&mut self, shard: ShardId, running: &RunningShard) {
-        if self.stopped.len() == MAX_STOPPED_SHARDS {
-            self.stopped.pop_front();
-        }
-        let target_logs = running.telemetry.target_logs.clone();
-        self.stopped.push_back(StoppedShard { shard, epoch: running.epoch, target_logs });
-    }
-
-    /// Returns what is known about a shard's target, unless another node may have written to it.
-    fn take_target_logs(&mut self, shard: &ShardId, epoch: Epoch) -> Option<TargetLogs> {
-        let index = self.stopped.iter().position(|stopped| stopped.shard == *shard)?;
-        let stopped = self.stopped.remove(index)?;
-        // Each assignment has a new epoch, so a gap means that the shard had another owner.
-        (stopped.epoch.next() == epoch).then_some(stopped.target_logs)
     }
 
     /// Starts the shard once its previous supervisor on this node has exited. Updates a shard that
@@ -139,14 +105,12 @@ impl ShardManager {
         let previous = self.running.remove(&shard);
         if let Some(previous) = &previous {
             previous.stop.cancel();
-            self.note_stopped(shard.clone(), previous);
         }
 
-        let target_logs = self.take_target_logs(&shard, epoch).unwrap_or_default();
         let stop = CancellationToken::new();
         let ended = CancellationToken::new();
         let supervisor =
-            ShardSupervisor::new(assignment, self.context.clone(), stop.clone(), target_logs);
+            ShardSupervisor::new(assignment, self.context.clone(), stop.clone());
         let telemetry = supervisor.telemetry().clone();
         let assignment = supervisor.updates();
         let outbox = self.outbox.clone();

@@ -30,7 +30,6 @@ use crate::lease::Lease;
 use crate::runtime::assignment::{AssignmentUpdates, ShardAssignment};
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::SharedSizeLimit;
-use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::positions::StoredPosition;
 use crate::runtime::spare_producer::SpareProducer;
@@ -56,12 +55,11 @@ impl ShardState {
     pub(super) fn new(
         assignment: &ShardAssignment,
         context: &NodeContext,
-        log_ends: SharedLogEnds,
     ) -> Self {
         Self {
             copy: CopyState::new(assignment),
             listing: context.listings.of_task(&assignment.shard.task),
-            cdc: CdcState::new(log_ends),
+            cdc: CdcState::default(),
             other_tasks: OtherTasks {
                 known_topics: tokio::sync::watch::Sender::new(None),
                 leader: context.leader.clone(),
@@ -187,6 +185,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
     ) -> Result<E::Parts, StartError> {
         self.route.target().path = path.clone();
         self.route.target().spare = state.spare.clone();
+        self.route.target().logs = telemetry.target_logs.clone();
         self.route.target().size_limit = state.size_limit.clone();
         self.route.target().updates = AssignmentUpdates::new(self.updates.clone());
         self.route.target().settings.throttling = telemetry.timer.target_quota.clone();

@@ -25,7 +25,6 @@ use crate::runtime::data_path::PathChoice;
 use crate::runtime::exit::{PipelineExit, RestartReason};
 use crate::runtime::lineage::LineageChecker;
 use crate::runtime::pipeline::Pipeline;
-use crate::runtime::target_logs::TargetLogs;
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::task_log::{RepeatLimiter, TaskLog};
 
@@ -86,18 +85,14 @@ impl ShardSupervisor {
         assignment: ShardAssignment,
         context: NodeContext,
         stop: CancellationToken,
-        target_logs: TargetLogs,
     ) -> Self {
         let log = context.log.for_shard(&assignment.shard, assignment.epoch);
         let report = ShardReport {
             received: Some(assignment.version()),
             ..ShardReport::initial(assignment.shard.clone(), assignment.epoch)
         };
-        let state = ShardState::new(&assignment, &context, target_logs.ends.clone());
-        let telemetry = ShardTelemetry {
-            target_logs,
-            ..ShardTelemetry::new(assignment.spec.name().clone(), report, log)
-        };
+        let state = ShardState::new(&assignment, &context);
+        let telemetry = ShardTelemetry::new(assignment.spec.name().clone(), report, log);
         let assignment = Arc::new(assignment);
         let updates = watch::Sender::new(Arc::clone(&assignment));
         Self { assignment, updates, context, stop, telemetry, state }

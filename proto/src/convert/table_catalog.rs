@@ -21,6 +21,7 @@ map_message!(CatalogEntry => pb::CatalogEntry {
     sent_columns, drift, repair, hidden, former_partitions, is_checked, topic_id, topic_partitions,
     accepts_placeholders, accepts_shared_topic, changelog, former_names, truncate_offsets, rule,
     has_unmasked_records, is_topic_compacted, published_as, comparison, held_columns,
+    is_truncating, truncated_by,
 } prepare without_original_names);
 map_message!(TopicVerdict => pb::TopicVerdict { kind, at_ms, reason, remedy, is_accepted });
 map_message!(TableInTopic => pb::TableInTopic { table, topic, similar_columns });
@@ -123,13 +124,18 @@ impl Mapped<pb::ComparisonState> for ComparisonState {
             verdict: self.verdict.map(Into::into),
             matched_at_ms: self.matched_at_ms,
             attempted_at_ms: self.attempted_at_ms,
-            unfinished_attempts: self.unfinished_attempts,
+            unfinished_attempts: self.failed_attempts,
             is_attempt_valid: self.is_attempt_valid,
             has_all_rows: self.has_all_rows,
             has_deleted_records: self.has_deleted_records,
             accepts_difference: self.accepts_difference,
             accepts_unknown: self.accepts_unknown,
             accepts_stray_records: self.accepts_stray_records,
+            request_id: self.request_id,
+            is_suspected: self.is_suspected,
+            recent_attempts: self.recent_attempts,
+            duration_ms: self.duration_ms,
+            repeated_rows: self.repeated_rows,
             // Only release 0.6.0 writes these two fields.
             obstacle: None,
             is_repair_requested: false,
@@ -145,13 +151,18 @@ impl Mapped<pb::ComparisonState> for ComparisonState {
             verdict,
             matched_at_ms: wire.matched_at_ms,
             attempted_at_ms: wire.attempted_at_ms,
-            unfinished_attempts: wire.unfinished_attempts,
+            failed_attempts: wire.unfinished_attempts,
             is_attempt_valid: wire.is_attempt_valid,
             has_all_rows: wire.has_all_rows,
             has_deleted_records: wire.has_deleted_records,
             accepts_difference: wire.accepts_difference,
             accepts_unknown: wire.accepts_unknown,
             accepts_stray_records: wire.accepts_stray_records,
+            request_id: wire.request_id,
+            is_suspected: wire.is_suspected,
+            recent_attempts: wire.recent_attempts,
+            duration_ms: wire.duration_ms,
+            repeated_rows: wire.repeated_rows,
         })
     }
 }

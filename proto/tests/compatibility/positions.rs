@@ -503,6 +503,37 @@ fn columns_of_a_former_table_with_hidden_ones_are_read() {
 }
 
 #[test]
+fn evidence_of_verdicts_is_read() {
+    let retained = Some(v1::RetainedLog {
+        retention_ms: Some(1),
+        retention_bytes: Some(2),
+        bounds: vec![v1::RetainedOffsets { since_ms: 3, offsets: [(4, 5)].into() }],
+    });
+    let pin = TopicPin {
+        has_deleted_records: true,
+        has_unexplained_offsets: true,
+        signaled_at_ms: 6,
+        retained,
+        ..Default::default()
+    };
+    let record = PositionRecord { topics: vec![pin], ..PositionRecord::default() };
+    read("0.8.0/position-retained-log.binpb", &record);
+
+    let comparison = Some(ComparisonState {
+        duration_ms: 1,
+        recent_attempts: 2,
+        request_id: Some(3),
+        is_suspected: true,
+        repeated_rows: Some(4),
+        ..Default::default()
+    });
+    let truncated_by = Some(Xid(5));
+    let entry =
+        CatalogEntry { comparison, is_truncating: true, truncated_by, ..Default::default() };
+    assert_catalog_entry("0.8.0/position-catalog-signal.binpb", &entry);
+}
+
+#[test]
 fn restricted_tables_and_truncatable_columns_are_read() {
     let name = |table: &str| TableName { schema: "a.b".into(), table: table.into() };
     let table = RestrictedTable {
@@ -623,7 +654,7 @@ fn comparisons_and_reasons_for_dead_letters_are_read() {
         verdict: Some(TopicVerdict { at_ms: Some(1), ..TopicVerdict::uncompared("too large") }),
         attempted_at_ms: Some(1),
         matched_at_ms: Some(2),
-        unfinished_attempts: 3,
+        failed_attempts: 3,
         is_attempt_valid: true,
         has_all_rows: true,
         accepts_difference: true,

@@ -149,6 +149,15 @@ impl TaskSpec {
         }
     }
 
+    /// Whether the task's topics are compared without a request.
+    #[must_use]
+    pub fn has_schedule(&self) -> bool {
+        match self {
+            Self::PostgresToKafka(task) => task.snapshot.verify_interval.is_some(),
+            Self::KafkaToKafka(task) => task.has_schedule(),
+        }
+    }
+
     /// Returns the requested data path.
     #[must_use]
     pub fn data_path(&self) -> DataPath {

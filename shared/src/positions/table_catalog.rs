@@ -64,6 +64,10 @@ pub struct CatalogEntry {
     /// The end offsets of the table's topic at the table's last truncate. No earlier record has a
     /// row that the table still has.
     pub truncate_offsets: PartitionOffsets,
+    /// Whether deletes are being written for a truncate that the stream has yet to pass.
+    pub is_truncating: bool,
+    /// The last transaction whose truncate of the table was delivered.
+    pub truncated_by: Option<Xid>,
     /// The digest of the table's rule at the last startup. Release 0.5.0 did not store it.
     pub rule: Option<RuleDigest>,
     /// Whether the last record of a row may predate a mask, because no repair has followed an edit
@@ -89,10 +93,21 @@ pub struct ComparisonState {
     /// When the last scheduled attempt ended, or when it began if it has not ended. `None` makes a
     /// comparison due at once.
     pub attempted_at_ms: Option<i64>,
-    /// The number of attempts in a row that have failed or have not ended.
-    pub unfinished_attempts: u32,
+    /// How long the last attempt that has ended took.
+    pub duration_ms: u64,
+    /// The number of attempts that have closely preceded the last one.
+    pub recent_attempts: u32,
+    /// The number of attempts in a row that have failed. An interruption is no failure.
+    pub failed_attempts: u32,
     /// Whether an attempt has begun, and nothing has invalidated it since.
     pub is_attempt_valid: bool,
+    /// The last `task verify` that has begun, unless something has invalidated it since.
+    pub request_id: Option<u64>,
+    /// Whether a signal or an interruption has followed the beginning of the last attempt.
+    pub is_suspected: bool,
+    /// For a table without a key, the most copies of rows that its topic had in excess at the last
+    /// comparison. `None` if a snapshot, a rewind or a warning may have added some since.
+    pub repeated_rows: Option<u64>,
     /// Whether a snapshot, a repair or a match has shown that the topic got all rows.
     pub has_all_rows: bool,
     /// Whether records were deleted before the topic's retention allowed it, since the last repair

@@ -83,8 +83,8 @@ pub struct ShardReport {
     pub wal_holder: Option<Fault>,
     /// The problems that the node has found in the source's settings and catalog.
     pub problems: Vec<Problem>,
-    /// How often this owner has asked for a comparison of each source topic. Empty unless this is a
-    /// copy shard.
+    /// When the shard last asked for a comparison of each source topic, in Unix milliseconds. Empty
+    /// unless this is a copy shard.
     pub suspected_topics: BTreeMap<String, u64>,
 }
 

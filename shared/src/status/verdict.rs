@@ -1,5 +1,7 @@
 //! What is known about whether a topic is right (docs/guides/verify.md).
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::topic_hold::late_records_remedy;
@@ -7,6 +9,42 @@ use crate::{Fault, FaultKind, Problem, ProblemCause, ProblemKind, Remedy};
 
 /// The number of comparisons in a row that must fail before a verdict becomes unknown.
 pub const MAX_FAILED_COMPARISONS: u32 = 3;
+/// A comparison is recent for this long after its end.
+pub const RECENT_COMPARISON_AGE: Duration = Duration::from_mins(10);
+
+/// How long a topic waits after its last comparison.
+#[derive(Clone, Copy, Debug)]
+pub struct ComparisonIntervals {
+    /// The value of `verifyInterval`.
+    pub regular: Duration,
+    /// The wait after the first comparison that fails, which is a minute except in tests.
+    pub first_retry: Duration,
+}
+
+impl ComparisonIntervals {
+    /// By how much a wait grows each time.
+    const BACKOFF_FACTOR: u32 = 4;
+    /// The longest wait of a signal, as a multiple of `first_retry`.
+    const MAX_SIGNAL_FACTOR: u32 = 5;
+
+    /// Returns the wait after this many comparisons in a row have failed.
+    #[must_use]
+    pub fn after_failures(self, failures: u32) -> Duration {
+        if failures == 0 { self.regular } else { self.backoff(failures) }
+    }
+
+    /// Returns the wait of a topic that has a signal, if this many `recent` comparisons have
+    /// preceded its last one. Many signals have harmless causes that last.
+    #[must_use]
+    pub fn after_signal(self, recent: u32) -> Duration {
+        self.backoff(recent).min(self.first_retry * Self::MAX_SIGNAL_FACTOR)
+    }
+
+    fn backoff(self, count: u32) -> Duration {
+        let factor = count.checked_sub(1).map_or(0, |n| Self::BACKOFF_FACTOR.saturating_pow(n));
+        self.first_retry.saturating_mul(factor).min(self.regular)
+    }
+}
 
 /// The result of comparing a topic with its source. Stored with bincode and by name.
 #[derive(

@@ -1,54 +1,58 @@
 //! Chooses the topics of a copy that are compared next.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use tidewire_shared::status::verdict::MAX_FAILED_COMPARISONS;
-use tidewire_shared::{Epoch, ShardId, WallTime};
+use tidewire_shared::status::verdict::{
+    ComparisonIntervals, MAX_FAILED_COMPARISONS, RECENT_COMPARISON_AGE,
+};
+use tidewire_shared::{ShardId, WallTime};
 
 use crate::state::verdicts::CopyVerdicts;
 
 /// The most topics in one comparison. A suspected topic waits for the running comparison.
 const MAX_TOPICS: usize = 20;
-/// By how much the wait of a topic grows with each comparison that fails.
-const BACKOFF_FACTOR: u32 = 4;
 
 /// The schedule of one copy under one leader.
 #[derive(Debug, Default)]
 pub struct ComparisonSchedule {
-    /// The latest count of suspicions that each shard's owner has reported for each topic.
-    suspicions: BTreeMap<(String, ShardId), (Epoch, u64)>,
-    /// The topics that are due because of a suspicion.
+    /// The time of the last signal that each shard has reported for each topic.
+    signals: BTreeMap<(String, ShardId), WallTime>,
+    /// The topics that are due because of a signal or an interruption.
     suspected: BTreeSet<String>,
-    failures: BTreeMap<String, Failures>,
+    attempts: BTreeMap<String, LastAttempt>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Failures {
-    count: u32,
-    last_at: WallTime,
-}
-
-/// How long the topics of a copy wait for their comparisons.
-#[derive(Clone, Copy, Debug)]
-pub struct ComparisonIntervals {
-    /// The value of `verifyInterval`.
-    pub regular: Duration,
-    /// The wait after the first comparison that fails.
-    pub first_retry: Duration,
+struct LastAttempt {
+    ended_at: WallTime,
+    /// The number of attempts that have closely preceded it.
+    recent: u32,
+    /// The number of attempts in a row that have failed.
+    failures: u32,
 }
 
 impl ComparisonSchedule {
-    /// Notes how often the owner of a shard has asked for a comparison of a topic. Every report
-    /// repeats the count, so the topic becomes suspected only when the count or the epoch changes.
-    pub fn note_suspicions(&mut self, topic: &str, shard: &ShardId, epoch: Epoch, count: u64) {
-        let key = (topic.to_owned(), shard.clone());
-        if self.suspicions.insert(key, (epoch, count)) != Some((epoch, count)) {
+    /// Notes when a shard last had a signal for a topic, which was last compared at `compared_at`.
+    ///
+    /// Every report repeats the time, also under a new owner or leader. A signal that this leader
+    /// sees for the first time therefore counts unless a comparison has ended well after it.
+    pub fn note_signal(
+        &mut self,
+        topic: &str,
+        shard: &ShardId,
+        signaled_at: WallTime,
+        compared_at: Option<WallTime>,
+    ) {
+        let is_new = match self.signals.insert((topic.to_owned(), shard.clone()), signaled_at) {
+            Some(earlier) => earlier != signaled_at,
+            None => compared_at.is_none_or(|at| at.since(signaled_at) < RECENT_COMPARISON_AGE),
+        };
+        if is_new {
             self.suspected.insert(topic.to_owned());
         }
     }
 
-    /// Whether a topic is due because of a suspicion.
+    /// Whether a topic is due because of a signal or an interruption.
     #[must_use]
     pub fn is_suspected(&self, topic: &str) -> bool {
         self.suspected.contains(topic)
@@ -67,15 +71,15 @@ impl ComparisonSchedule {
         let mut due = Vec::new();
         for topic in topics {
             let compared_at = verdicts.and_then(|verdicts| verdicts.compared_at(topic));
+            let last = self.attempts.get(topic).copied().unwrap_or_default();
             // A time in the future counts by its distance, so a wrong clock at most doubles a wait.
-            let is_due = match self.failures.get(topic) {
-                Some(Failures { count, last_at }) => {
-                    let factor = BACKOFF_FACTOR.saturating_pow(count - 1);
-                    let wait = intervals.first_retry.saturating_mul(factor);
-                    now.abs_diff(*last_at) >= wait.min(intervals.regular)
-                }
-                None if self.is_suspected(topic) => true,
-                None => compared_at.is_none_or(|at| now.abs_diff(at) >= intervals.regular),
+            let waited = now.abs_diff(last.ended_at);
+            let is_due = if self.is_suspected(topic) {
+                waited >= intervals.after_signal(last.recent)
+            } else if last.failures > 0 {
+                waited >= intervals.after_failures(last.failures)
+            } else {
+                compared_at.is_none_or(|at| now.abs_diff(at) >= intervals.regular)
             };
             if is_due {
                 due.push((compared_at, topic));
@@ -90,63 +94,111 @@ impl ComparisonSchedule {
     }
 
     /// Notes that a topic has got a verdict.
-    pub fn succeed(&mut self, topic: &str) {
-        self.suspected.remove(topic);
-        self.failures.remove(topic);
+    pub fn succeed(&mut self, topic: &str, now: WallTime) {
+        self.end_attempt(topic, now).failures = 0;
     }
 
     /// Notes that the comparison of a topic has failed. Returns whether that has happened too often
     /// for the topic to keep its verdict.
     pub fn fail(&mut self, topic: &str, now: WallTime) -> bool {
-        let failures = self.failures.entry(topic.to_owned()).or_default();
-        *failures = Failures { count: failures.count.saturating_add(1), last_at: now };
-        failures.count >= MAX_FAILED_COMPARISONS
+        let attempt = self.end_attempt(topic, now);
+        attempt.failures = attempt.failures.saturating_add(1);
+        attempt.failures >= MAX_FAILED_COMPARISONS
+    }
+
+    /// Notes that the comparison of a topic has lost its node, which is no failure.
+    pub fn interrupt(&mut self, topic: &str, now: WallTime) {
+        self.end_attempt(topic, now);
+        self.suspected.insert(topic.to_owned());
+    }
+
+    fn end_attempt(&mut self, topic: &str, now: WallTime) -> &mut LastAttempt {
+        self.suspected.remove(topic);
+        let is_recent = |last: &LastAttempt| now.abs_diff(last.ended_at) < RECENT_COMPARISON_AGE;
+        let earlier = self.attempts.get(topic).copied();
+        let attempt = self.attempts.entry(topic.to_owned()).or_default();
+        attempt.recent = earlier.filter(is_recent).map_or(0, |last| last.recent.saturating_add(1));
+        attempt.ended_at = now;
+        attempt
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::TopicResult;
 
-    const INTERVALS: ComparisonIntervals = ComparisonIntervals {
-        regular: Duration::from_secs(1),
-        first_retry: Duration::from_millis(10),
-    };
+    const MINUTE: Duration = Duration::from_mins(1);
+    const INTERVALS: ComparisonIntervals =
+        ComparisonIntervals { regular: Duration::from_mins(1_000), first_retry: MINUTE };
 
-    /// Returns the due topics, of which only `a` has been compared, at time 100.
-    fn due(schedule: &ComparisonSchedule, millis: i64) -> Vec<String> {
-        let now = WallTime::from_millis(millis);
+    fn at(minutes: u32) -> WallTime {
+        WallTime::default() + MINUTE * minutes
+    }
+
+    fn shard() -> ShardId {
+        ShardId { task: "t".parse().unwrap(), index: 0 }
+    }
+
+    /// Returns the due topics, of which only `a` has been compared, in minute 100.
+    fn due(schedule: &ComparisonSchedule, minutes: u32) -> Vec<String> {
         let mut verdicts = CopyVerdicts::default();
-        verdicts.record(&[("a".to_owned(), TopicResult::default())].into(), 100, 100);
-        schedule.due(&["a", "b"].map(String::from).into(), Some(&verdicts), INTERVALS, now)
+        let compared_at = at(100).as_millis();
+        let results = [("a".to_owned(), TopicResult::default())].into();
+        verdicts.record(&results, compared_at, compared_at);
+        schedule.due(&["a", "b"].map(String::from).into(), Some(&verdicts), INTERVALS, at(minutes))
     }
 
     #[test]
-    fn each_suspicion_causes_one_comparison_before_the_regular_ones() {
+    fn each_signal_causes_one_comparison_before_the_regular_ones() {
         let mut schedule = ComparisonSchedule::default();
         assert_eq!(due(&schedule, 200), ["b"]);
         assert_eq!(due(&schedule, 1_100), ["b", "a"]);
 
-        let shard = ShardId { task: "t".parse().unwrap(), index: 0 };
-        for (epoch, count) in [(1, 1), (1, 2), (2, 2)] {
-            schedule.note_suspicions("a", &shard, Epoch(epoch), count);
-            assert_eq!(due(&schedule, 200), ["a"]);
-            schedule.succeed("a");
-            schedule.note_suspicions("a", &shard, Epoch(epoch), count);
-            assert_eq!(due(&schedule, 200), ["b"]);
+        for minutes in [200, 300] {
+            schedule.note_signal("a", &shard(), at(minutes), Some(at(100)));
+            assert_eq!(due(&schedule, minutes), ["a"]);
+            schedule.succeed("a", at(minutes));
+            schedule.note_signal("a", &shard(), at(minutes), Some(at(minutes)));
+            assert_eq!(due(&schedule, minutes), ["b"]);
         }
+    }
+
+    #[test]
+    fn new_leader_repeats_only_a_signal_that_a_comparison_may_have_missed() {
+        for (minutes, expected) in [(99, "a"), (80, "b")] {
+            let mut schedule = ComparisonSchedule::default();
+            schedule.note_signal("a", &shard(), at(minutes), Some(at(100)));
+            assert_eq!(due(&schedule, 200), [expected]);
+        }
+    }
+
+    #[test]
+    fn lasting_signal_waits_five_minutes_at_most() {
+        let mut schedule = ComparisonSchedule::default();
+        let compared = (200..220).filter(|minutes| {
+            schedule.note_signal("a", &shard(), at(*minutes), None);
+            let is_due = due(&schedule, *minutes) == ["a"];
+            if is_due {
+                schedule.succeed("a", at(*minutes));
+            }
+            is_due
+        });
+        assert_eq!(compared.collect::<Vec<_>>(), [200, 201, 202, 206, 211, 216]);
     }
 
     #[test]
     fn failures_back_off_and_the_third_is_reported() {
         let mut schedule = ComparisonSchedule::default();
+        (90..95).for_each(|minutes| schedule.interrupt("b", at(minutes)));
         let mut failures = Vec::new();
-        for millis in 100..200 {
-            if due(&schedule, millis) == ["b"] {
-                failures.push((millis, schedule.fail("b", WallTime::from_millis(millis))));
+        for minutes in 100..110 {
+            if due(&schedule, minutes) == ["b"] {
+                failures.push((minutes, schedule.fail("b", at(minutes))));
             }
         }
-        assert_eq!(failures, [(100, false), (110, false), (150, true)]);
+        assert_eq!(failures, [(100, false), (101, false), (105, true)]);
     }
 }

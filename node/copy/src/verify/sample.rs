@@ -172,37 +172,6 @@ pub fn deleted_copies(map: &OffsetMap, first: i64, target_start: i64) -> u64 {
     deleted
 }
 
-/// Notices target offsets of one partition that the task has not written.
-#[derive(Clone, Copy, Debug)]
-pub struct ForeignWatch {
-    /// The number of those offsets that have been noticed.
-    known: i64,
-    /// The end of the copies at the last poll, if the log was longer.
-    exceeded: Option<i64>,
-}
-
-impl ForeignWatch {
-    /// Ignores the offsets that `map` already has.
-    #[must_use]
-    pub fn new(map: &OffsetMap) -> Self {
-        Self { known: map.points.last().map_or(0, |last| last.foreign), exceeded: None }
-    }
-
-    /// Returns whether there are new ones, given the log's high watermark. Offsets after the last
-    /// copy count at the second poll, because the task may have been writing them.
-    pub fn observe(&mut self, map: &OffsetMap, end: i64) -> bool {
-        let Some(last) = map.points.last() else { return false };
-        let surplus = end - last.target - i64::from(map.has_pending_marker);
-        let exceeded = (surplus > 0).then_some(last.target);
-        let is_confirmed = exceeded.is_some() && exceeded == self.exceeded;
-        let total = last.foreign + if is_confirmed { surplus } else { 0 };
-
-        let is_new = total > self.known;
-        *self = Self { known: self.known.max(total), exceeded };
-        is_new
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -290,14 +259,5 @@ mod tests {
         let points = [(0, 0, 0), (100, 100, 100), (200, 200, 200)];
         let map = OffsetMap { returned_until: Some(100), ..map(&points) };
         assert_eq!([90, 130].map(|start| deleted_copies(&map, 0, start)), [0, 30]);
-    }
-
-    #[test]
-    fn offsets_after_the_copies_are_noticed_once_unless_they_become_copies() {
-        let before = map(&[(0, 0, 0), (10, 10, 10)]);
-        let after = map(&[(0, 0, 0), (12, 12, 12)]);
-        let mut watch = ForeignWatch::new(&before);
-        let polls = [(&before, 12), (&after, 13), (&after, 13), (&after, 13)];
-        assert_eq!(polls.map(|(map, end)| watch.observe(map, end)), [false, false, true, false]);
     }
 }

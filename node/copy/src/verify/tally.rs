@@ -102,8 +102,6 @@ struct Unmatched {
 /// The unmatched records of one side.
 #[derive(Default)]
 struct Side {
-    /// Whether the other side may have removed records by compaction.
-    other_is_compacted: bool,
     /// Records that compaction explains only if their key occurs again, by key.
     pending: HashMap<u64, Unmatched>,
     is_overflowed: bool,
@@ -119,9 +117,10 @@ struct Side {
 impl Side {
     /// Counts a record that only this side has as allowed, pending or unexplained. A tombstone
     /// needs no later record, because compaction eventually removes the tombstone itself.
-    fn add(&mut self, record: &LogRecord, gap: u64, is_allowed: bool) {
+    /// `may_be_compacted` is whether the other side may have removed the record in that way.
+    fn add(&mut self, record: &LogRecord, gap: u64, is_allowed: bool, may_be_compacted: bool) {
         let at = Unmatched { gap, offset: record.offset };
-        let key = if self.other_is_compacted { record.key } else { None };
+        let key = if may_be_compacted { record.key } else { None };
         self.starts_earlier |= gap == 0 && key.is_none() && !record.is_foreign;
         match key {
             _ if is_allowed => self.allowed += 1,
@@ -166,13 +165,18 @@ impl PartitionTally {
         // In an uncompacted source, a later record does not replace an earlier one.
         allowed.target_is_compacted &= allowed.source_is_compacted;
         Self {
-            source: Side { other_is_compacted: allowed.target_is_compacted, ..Side::default() },
-            target: Side { other_is_compacted: allowed.source_is_compacted, ..Side::default() },
+            source: Side::default(),
+            target: Side::default(),
             allowed,
             is_last_gap: false,
             first_match: None,
             outcome: ComparisonOutcome::default(),
         }
+    }
+
+    /// The source offset below which all records have been copied.
+    pub(super) fn copied(&self) -> i64 {
+        self.allowed.copied
     }
 
     pub(super) fn matched(&mut self, record: &LogRecord) {
@@ -230,12 +234,13 @@ impl PartitionTally {
             self.outcome.newest_compacted =
                 self.outcome.newest_compacted.max(Some(record.timestamp));
         }
-        self.source.add(record, self.outcome.matched, is_allowed);
+        self.source.add(record, self.outcome.matched, is_allowed, target_is_compacted);
     }
 
     /// Counts a record that the source lacks. Apart from compaction, that is allowed if another
     /// producer may have written the record, or if the target may begin earlier than the source.
-    pub(super) fn only_in_target(&mut self, record: &LogRecord) {
+    /// `may_be_compacted` is whether the source may have compacted it under an earlier policy.
+    pub(super) fn only_in_target(&mut self, record: &LogRecord, may_be_compacted: bool) {
         let is_foreign = record.is_foreign
             || self.allowed.has_other_writers
             || (self.is_last_gap && self.allowed.is_cut_over);
@@ -244,7 +249,8 @@ impl PartitionTally {
             self.source.supersede(record);
         }
         let is_earlier = self.allowed.target_starts_earlier && self.is_at_start(record);
-        self.target.add(record, self.outcome.matched, is_foreign || is_earlier);
+        let may_be_compacted = may_be_compacted || self.allowed.source_is_compacted;
+        self.target.add(record, self.outcome.matched, is_foreign || is_earlier, may_be_compacted);
     }
 
     /// Explains the pending records that this source record replaces.

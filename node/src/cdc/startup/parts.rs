@@ -170,9 +170,8 @@ impl CdcPipelineBuilder<'_> {
     }
 
     fn target_monitor(&self, target: &TargetSide) -> Result<TargetMonitor, Fault> {
-        let ShardContext { telemetry, kill, state, .. } = &self.context;
+        let ShardContext { telemetry, kill, .. } = &self.context;
         let claim = &self.start.claim;
-        state.log_ends().lock().watch(&claim.topics);
         let client = TopicIdentityChecker::new(&target.settings)?;
         Ok(target.monitor(client, claim, &self.sink_topics(), policy(self.task), telemetry, kill))
     }

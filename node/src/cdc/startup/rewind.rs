@@ -26,7 +26,6 @@ use super::target;
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::wal;
 use crate::runtime::assignment::ShardAssignment;
-use crate::runtime::monitor::SharedLogEnds;
 
 /// How long slot creation may wait for open transactions. The rewind request blocks for this time.
 const SLOT_CREATION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -58,7 +57,7 @@ impl StoppedCdcShard<'_> {
         dry_run: bool,
     ) -> Result<pb::RewindDone, Fault> {
         let Self { spec, assignment, cluster, node } = *self;
-        let mut target = target(spec, assignment, cluster, node, SharedLogEnds::default())?;
+        let mut target = target(spec, assignment, cluster, node)?;
         let latest = match spec.delivery {
             // A dry run must not fence the task's producer.
             Delivery::ExactlyOnce if dry_run => target.read_positions(assignment.hint).await?,

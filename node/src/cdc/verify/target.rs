@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tidewire_cdc::checks::verify::TopicRecord;
-use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention};
+use tidewire_delivery::target_logs::{RETENTION_SETTINGS, TopicRetention};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{
     FetchedRecords, IsolationLevel, KafkaSettings, RangeReader, SourcePartition, SourceRecord,
@@ -146,7 +146,7 @@ impl<'a> TargetCluster<'a> {
         let mut described =
             self.topics.selected_configs(&[topic], &RETENTION_SETTINGS, REQUEST_TIMEOUT)?;
         let settings = described.pop().map(|(_, settings)| settings).transpose()?.flatten();
-        Ok(minimum_retention(&settings.ok_or_else(|| missing(topic))?) == Duration::MAX)
+        Ok(TopicRetention::of(&settings.ok_or_else(|| missing(topic))?) == TopicRetention::UNLIMITED)
     }
 
     /// Starts a window at the current end of each topic. The last stable offset can be much

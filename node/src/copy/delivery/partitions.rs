@@ -82,6 +82,12 @@ impl CopyWriter {
         for (start, OpenedPartition { mapped, end }) in starts.iter().zip(opened.partitions) {
             let target = *indexes.get(&mapped.target_topic).ok_or_else(step_out_of_order)?;
             let is_transactional = self.checks.delivery == Delivery::ExactlyOnce;
+            self.telemetry.target_logs.lock().add_mapped(
+                &mapped.target_topic,
+                start.partition,
+                mapped.target_end(),
+                mapped.map.has_pending_marker,
+            );
             let recorder = MapRecorder::new(mapped.map.clone(), is_transactional);
             self.slots.push(PartitionSlot::new(
                 &start.topic,
@@ -122,6 +128,7 @@ impl CopyWriter {
             let pin = pins.binary_search_by(|pin| pin.name.cmp(name));
             let pin = &pins[pin.map_err(|_| step_out_of_order())?];
             self.checks.pins.set(pin.clone());
+            self.telemetry.target_logs.lock().add(pin);
             if let Some(&index) = indexes.get(name) {
                 expanded.push((pin.name.as_str(), pin.partitions));
                 known[index] = topic;

@@ -11,7 +11,7 @@ use tidewire_copy::offset_map::{OffsetTranslation, TranslationPrecision};
 use tidewire_copy::{ConsumerGroup, GroupMembership, GroupPartition, PartitionKey};
 use tidewire_shared::documents::spec::SyncGroups;
 use tidewire_shared::errors::remedy::shell_word;
-use tidewire_shared::{Fault, MapPoint, RetryClass};
+use tidewire_shared::{Fault, FaultKind, MapPoint, Remedy, RetryClass};
 
 use super::REQUEST_TIMEOUT;
 use super::lookup::{OffsetLookup, TranslationClusters, distribute, lookups_for};
@@ -248,12 +248,8 @@ impl GroupSync {
         offsets.commit(groups, mode, |_| true)?;
         for group in groups {
             round.messages.extend(self.notice(group, maps).map(|text| (group.name.clone(), text)));
-            // A group whose consumers have moved to the target needs no synchronization.
-            if group.on_target != GroupMembership::Active
-                && let Some(fault) = &group.fault
-            {
-                round.faults.insert(Some(group.name.clone()), fault.clone());
-            }
+            let fault = group.fault.clone().or_else(|| self.stale_offset(group, maps));
+            round.faults.extend(fault.map(|fault| (Some(group.name.clone()), fault)));
         }
         Ok(())
     }
@@ -276,6 +272,30 @@ impl GroupSync {
         self.faults.values().cloned()
     }
 
+    /// Returns the error of a group that is still in use on the source, but that consumers have
+    /// committed for on the target.
+    fn stale_offset(&self, group: &ConsumerGroup, maps: &PartitionMaps) -> Option<Fault> {
+        let copy = &maps.get(group.stale_partition()?)?.target_topic;
+        let object = format!("{} group {}", group.kind(), group.name);
+        let message = format!(
+            "is in use on the source, but consumers have committed for it in target topic {copy}, \
+             so its offsets there are stale"
+        );
+        let action = "stop its consumers on the target, and delete the offsets there";
+        let remedy = Remedy::run(action, self.deletion_command(group, copy))
+            .or("leave the group out of syncGroups");
+        Some(Fault::new(FaultKind::TargetState, object, message).remedy(remedy))
+    }
+
+    fn deletion_command(&self, group: &ConsumerGroup, copy: &str) -> String {
+        let kind = group.kind();
+        format!(
+            "kafka-{kind}-groups.sh --bootstrap-server {} --group {} --delete-offsets --topic {copy}",
+            self.target.settings.brokers(),
+            shell_word(&group.name)
+        )
+    }
+
     /// Returns what the task log has to say about a group, apart from a failure.
     fn notice(&self, group: &ConsumerGroup, maps: &PartitionMaps) -> Option<String> {
         let copy_where = |has: fn(&GroupPartition) -> bool| {
@@ -290,10 +310,8 @@ impl GroupSync {
         if let Some(copy) = copy_where(GroupPartition::has_moved) {
             return Some(format!(
                 "{kind} group {name} is in use on the target, so its offsets are not synchronized; to synchronize \
-                 them again, stop its consumers on the target and run: kafka-{kind}-groups.sh --bootstrap-server {} \
-                 --group {} --delete-offsets --topic {copy}",
-                self.target.settings.brokers(),
-                shell_word(&group.name)
+                 them again, stop its consumers on the target and run: {}",
+                self.deletion_command(group, copy)
             ));
         }
         let inexact = copy_where(|offsets| {
@@ -301,11 +319,6 @@ impl GroupSync {
                 .translation
                 .is_some_and(|translation| translation.precision == TranslationPrecision::Inexact)
         });
-        if group.on_target == GroupMembership::Active
-            && let Some(in_use) = group.fault.as_ref().and_then(error_text)
-        {
-            return Some(in_use);
-        }
         let copy = inexact?;
         Some(format!(
             "cannot translate the offset of {kind} group {name} for topic {copy} exactly, so it may read records again"

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 
-use tidewire_copy::offset_map::foreign_ranges;
+use tidewire_copy::offset_map::{copied_ranges, foreign_ranges};
 use tidewire_copy::verify::{
     ComparisonAllowances, ComparisonOutcome, PartitionSample, SAMPLE_BYTES, SampleRange,
     TopicTally, compare,
@@ -205,6 +205,7 @@ impl CopyVerification<'_> {
         let ComparedPartition { topic, number, .. } = *partition;
         let map = self.map(partition);
         let copies = map.and_then(copied_range);
+        let copied = map.map(|map| copied_ranges(map, range.target.start)).unwrap_or_default();
         let foreign = match map {
             Some(map) if self.expects_producers(partition) => foreign_ranges(map),
             _ => Vec::new(),
@@ -225,7 +226,7 @@ impl CopyVerification<'_> {
             // source may have deleted.
             target.schemas = copies.map(|offsets| (&self.sample, offsets));
         }
-        compare(source, target, points, allowed)
+        compare(source, target, points, copied, allowed)
     }
 
     fn evidence(

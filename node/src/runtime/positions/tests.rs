@@ -11,7 +11,6 @@ use tidewire_shared::{
 };
 
 use super::*;
-use crate::runtime::monitor::SharedLogEnds;
 
 const KEY: &str = "cluster/k3v9/0";
 
@@ -33,7 +32,7 @@ impl Partition {
             lineage: None,
             details: DetailLog::default(),
             splitter: Default::default(),
-            log_ends: Some(SharedLogEnds::default()),
+            logs: Default::default(),
             provenance: WriterProvenance::default(),
             changed_pins: Default::default(),
         };
@@ -152,12 +151,12 @@ fn advance(entry: &mut PositionEntry<KafkaPosition>, name: &str) {
 fn commit_among_many_tables_writes_only_the_end_offsets_of_its_topics() {
     let mut entry = postgres_entry(10_000);
     let mut partition = Partition::new();
-    let log_ends = partition.writer.log_ends.clone().unwrap();
-    log_ends.lock().watch(&entry.topics);
+    let logs = partition.writer.logs.clone();
+    logs.lock().watch(&entry.topics);
     partition.commit(&entry, &[]);
 
     entry.position.lsn = Lsn(20);
-    log_ends.lock().acknowledge(&topic(42), 0, 5..8);
+    logs.lock().acknowledge(&topic(42), 0, 5..8);
     assert!(partition.commit(&entry, &[]) < 500);
     partition.assert_holds(&entry);
     assert_eq!(partition.read().topics[42].end_offsets, [(0, 8)].into());

@@ -15,7 +15,7 @@ use tidewire_shared::{Fault, FaultKind, NodeName, TaskName, TopicId, WallTime};
 use super::details::{DetailLog, SendDetail};
 use super::split::PositionSplitter;
 use super::{StoredPosition, header, pin};
-use crate::runtime::monitor::SharedLogEnds;
+use crate::runtime::target_logs::SharedTargetLogs;
 
 /// How long a position record waits for space in the producer's queue.
 const ENQUEUE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -49,7 +49,7 @@ pub(crate) struct PositionWriter {
     pub(crate) lineage: Option<pb::Lineage>,
     pub(crate) details: DetailLog,
     pub(crate) splitter: PositionSplitter,
-    pub(crate) log_ends: Option<SharedLogEnds>,
+    pub(crate) logs: SharedTargetLogs,
     pub(crate) provenance: WriterProvenance,
     /// The topics whose pins are new or have changed since the last position.
     pub(crate) changed_pins: BTreeSet<String>,
@@ -135,9 +135,9 @@ impl PositionWriter {
     }
 
     /// Updates the parts of the pins, which must be sorted by name. After the first position, those
-    /// are only the `changed` pins, and those whose end offsets have changed.
+    /// are only the `changed` pins, and those whose logs have changed.
     fn update_pins(&mut self, pins: &[TopicPin], mut changed: BTreeSet<String>) {
-        changed.extend(self.log_ends.iter().flat_map(|ends| ends.lock().take_changed()));
+        changed.extend(self.logs.lock().take_changed());
         if self.splitter.has_split() {
             for name in changed {
                 if let Ok(index) = pins.binary_search_by(|pin| pin.name.cmp(&name)) {
@@ -152,7 +152,7 @@ impl PositionWriter {
         }
     }
 
-    /// Returns a pin with the first and the last known offsets of its topic.
+    /// Returns a pin with what is known about its topic's logs.
     fn stored_pin(&self, topic: &TopicPin) -> pb::TopicPin {
         let mut stored = pin(topic);
         if let Some(written) = self.provenance.topics.get(&topic.name)
@@ -161,11 +161,7 @@ impl PositionWriter {
             stored.first_offsets = written.first_offsets.clone().into_iter().collect();
             stored.first_offsets_at_ms = written.first_offsets_at.as_millis();
         }
-        if let Some(log_ends) = &self.log_ends {
-            let ends = log_ends.lock().stored(&topic.name, topic.id);
-            stored.end_offsets = ends.offsets.into_iter().collect();
-            stored.is_truncated = ends.is_truncated;
-        }
+        self.logs.add_to(&mut stored);
         stored
     }
 

@@ -312,7 +312,7 @@ fn sink(
         lineage: None,
         details: Default::default(),
         splitter: Default::default(),
-        log_ends: None,
+        logs: Default::default(),
         provenance: Default::default(),
         changed_pins: Default::default(),
     };
