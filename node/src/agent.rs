@@ -25,8 +25,10 @@ use crate::config::NodeConfig;
 use crate::drill::DrillRoles;
 use crate::leader::LeaderClient;
 use crate::lease::Lease;
+use crate::runtime::verification::ComparisonQueue;
 use crate::shard::{ReportBoard, ShardCommand};
 use crate::task_log::TaskLog;
+use crate::work_order::WorkResources;
 
 /// Capacity of the queue of shard events that wait for a session. Each shard sends about one per
 /// state change.
@@ -44,6 +46,7 @@ pub(crate) struct Agent {
     pub(crate) log: TaskLog,
     /// Commands for the shard supervisor.
     pub(crate) commands: mpsc::Sender<ShardCommand>,
+    pub(crate) comparisons: ComparisonQueue,
     /// Shard events to forward to the leader.
     pub(crate) outbox: mpsc::Receiver<pb::from_node::Message>,
     /// The cluster ID, set by the first successful registration.
@@ -83,7 +86,11 @@ impl Agent {
             self.leader.clone(),
             Arc::clone(&self.cluster),
             self.log.clone(),
-            Arc::new(DrillRoles::new(self.config.allow_drills)),
+            Arc::new(WorkResources {
+                drills: DrillRoles::new(self.config.allow_drills),
+                comparisons: self.comparisons.clone(),
+                shards: self.commands.clone(),
+            }),
             self.ended.clone(),
         );
         let cluster_id = cluster_id::monitor(self.leader.clone(), self.config.coordinators.clone());

@@ -17,11 +17,12 @@ use tidewire_shared::{
     Acknowledgement, Epoch, Fault, FaultKind, Remedy, ShardId, TaskId, TaskSpec,
 };
 
+use crate::cdc::verify::VerifyOrder;
 use crate::runtime::assignment::{ShardAssignment, generations, rank, shard_id, unreadable};
 use crate::runtime::status::StatusRecorder;
 
 /// A shard command from the leader.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) enum ShardCommand {
     /// Run the shard under the assignment's epoch, or update it if it already does.
     Run(Box<ShardAssignment>),
@@ -29,6 +30,8 @@ pub(crate) enum ShardCommand {
     Prepare { shard: ShardId, epoch: Epoch, spec: Box<TaskSpec>, reason: String },
     /// Stop the shard cleanly and confirm its release.
     Stop(ShardId, Epoch),
+    /// Compare the tables of the shard with their topics.
+    Verify(ShardId, Box<VerifyOrder>),
 }
 
 impl ShardCommand {

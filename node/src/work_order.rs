@@ -26,8 +26,9 @@ use tidewire_shared::{
     ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, TaskSpec, TopicId,
 };
 use tidewire_supervisor::fault_point;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
+use crate::cdc::verify::VerifyOrder;
 use crate::cdc::work_order::clean_up::{CleanUpOccasion, clean_source};
 use crate::cdc::work_order::reposition::{ExecutingNode, release_slot};
 use crate::clock::wall_now;
@@ -35,20 +36,28 @@ use crate::copy::groups::failback;
 use crate::drill::DrillRoles;
 use crate::runtime::blocking::blocking;
 use crate::runtime::earlier_position::TaskOrigin;
-use crate::runtime::verification;
+use crate::runtime::verification::{ComparisonQueue, abandoned};
 use crate::runtime::work_order::{first_shard, parse};
+use crate::shard::ShardCommand;
 use crate::task_log::TaskLog;
 use crate::{addresses, cdc, copy};
 
 /// Timeout of one request to the target.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The parts of a node that work orders use.
+pub(crate) struct WorkResources {
+    pub(crate) drills: DrillRoles,
+    pub(crate) comparisons: ComparisonQueue,
+    pub(crate) shards: mpsc::Sender<ShardCommand>,
+}
+
 /// Executes a work order and returns its result or error.
 pub(crate) async fn run(
     node: &NodeName,
     cluster: &ClusterId,
     log: &TaskLog,
-    drills: &DrillRoles,
+    resources: &WorkResources,
     work: Option<Work>,
 ) -> Outcome {
     fault_point::panic_if_armed("panic-work-order");
@@ -90,7 +99,7 @@ pub(crate) async fn run(
         Some(Work::ProbeRoute(order)) => probe::run(order).await.map(Outcome::RouteProbed),
         Some(Work::Tail(order)) => tail::read(order).await.map(Outcome::Tail),
         Some(Work::Compare(order)) => compare::run(order).await.map(Outcome::Compare),
-        Some(Work::Verify(order)) => verify(node, cluster, order).await.map(Outcome::Verify),
+        Some(Work::Verify(order)) => verify(node, cluster, resources, order).await.map(Outcome::Verify),
         Some(Work::Cutover(order)) if order.is_survey => {
             survey_groups(cluster.clone(), order).await.map(Outcome::Cutover)
         }
@@ -106,7 +115,7 @@ pub(crate) async fn run(
             let log = log.clone();
             blocking(move || failback::run(&cluster, &log, order)).await.map(Outcome::Failback)
         }
-        Some(Work::Drill(order)) => drills.run(cluster, order).await.map(Outcome::Drill),
+        Some(Work::Drill(order)) => resources.drills.run(cluster, order).await.map(Outcome::Drill),
         None => Err(Fault::new(FaultKind::Internal, "work order", "is not supported by this node")
             .remedy("run the same release on all coordinators and nodes")),
     };
@@ -167,19 +176,28 @@ async fn translate(
 async fn verify(
     node: &NodeName,
     cluster: &ClusterId,
+    resources: &WorkResources,
     order: pb::Verify,
 ) -> Result<VerifyTaskResponse, Fault> {
-    let response = match order.start {
-        Some(start) => match parse(start.spec.clone())? {
-            TaskSpec::PostgresToKafka(_) => cdc::verify::start(cluster, order.id, start)?,
-            TaskSpec::KafkaToKafka(_) => {
-                let cluster = cluster.clone();
-                blocking(move || copy::verify::start(&cluster, order.id, start)).await?
-            }
-        },
-        None => verification::poll(&order)?,
+    let id = order.id;
+    let Some(start) = order.start else {
+        let response = resources.comparisons.poll(&order)?;
+        return Ok(VerifyTaskResponse { node: node.to_string(), ..response });
     };
-    Ok(VerifyTaskResponse { node: node.to_string(), ..response })
+
+    if parse(start.spec.clone())?.as_copy().is_some() {
+        let cluster = cluster.clone();
+        let queue = resources.comparisons.clone();
+        blocking(move || copy::verify::start(&queue, &cluster, id, start)).await?;
+    } else {
+        let shard = first_shard(&start.task_id)?;
+        let (reply, started) = oneshot::channel();
+        let order = Box::new(VerifyOrder { id, options: start.into(), reply });
+        // The order is dropped, which closes `reply`, unless the shard runs on this node.
+        drop(resources.shards.send(ShardCommand::Verify(shard, order)).await);
+        started.await.map_err(|_| abandoned())??;
+    }
+    Ok(VerifyTaskResponse { node: node.to_string(), ..VerifyTaskResponse::default() })
 }
 
 pub(crate) async fn precheck(

@@ -170,23 +170,17 @@ impl RemoteVerification {
     }
 }
 
-/// Sends the first order of a verification. The owner of a CDC task gets it if possible, because
-/// only the owner can store the verdicts.
+/// Sends the first order of a verification. The owner of a CDC task runs all its comparisons.
 async fn send_start(
     leader: &LeaderHandle,
     task: &Task,
     order: Verify,
 ) -> Result<VerifyTaskResponse, WorkError> {
-    let owner = task.shards().find_map(|(_, shard)| Some(&shard.assignment()?.node));
-    if let Some(owner) = owner
-        && task.spec().as_postgres().is_some()
-    {
-        match Box::pin(leader.run_order_on(owner, order.clone())).await {
-            Err(WorkError::NoNode | WorkError::Unsupported(_)) => {}
-            response => return response,
-        }
+    if task.spec().as_copy().is_some() {
+        return Box::pin(leader.run_order(order)).await;
     }
-    Box::pin(leader.run_order(order)).await
+    let owner = task.shards().find_map(|(_, shard)| Some(&shard.assignment()?.node));
+    Box::pin(leader.run_order_on(owner.ok_or(WorkError::NoNode)?, order)).await
 }
 
 async fn in_time<T>(order: impl Future<Output = Result<T, WorkError>>) -> Result<T, WorkError> {

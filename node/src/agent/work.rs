@@ -14,10 +14,9 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::drill::DrillRoles;
 use crate::leader::LeaderClient;
 use crate::task_log::TaskLog;
-use crate::work_order;
+use crate::work_order::{self, WorkResources};
 
 /// Capacity of the response queue. Each task has at most one work order in progress.
 const RESPONSE_CAPACITY: usize = 16;
@@ -33,13 +32,13 @@ pub(crate) async fn serve(
     leader: LeaderClient,
     cluster: Arc<watch::Sender<Option<ClusterId>>>,
     log: TaskLog,
-    drills: Arc<DrillRoles>,
+    resources: Arc<WorkResources>,
     ended: CancellationToken,
 ) {
     loop {
         let streamed = tokio::select! {
             () = ended.cancelled() => return,
-            streamed = stream(&name, instance, &leader, &cluster, &log, &drills) => streamed,
+            streamed = stream(&name, instance, &leader, &cluster, &log, &resources) => streamed,
         };
         if let Err(status) = streamed {
             tracing::debug!(reason = status.message(), "the work stream failed");
@@ -55,7 +54,7 @@ async fn stream(
     leader: &LeaderClient,
     cluster: &watch::Sender<Option<ClusterId>>,
     log: &TaskLog,
-    drills: &Arc<DrillRoles>,
+    resources: &Arc<WorkResources>,
 ) -> Result<(), tonic::Status> {
     let Some(channel) = leader.channel().await else { return Ok(()) };
     let (responses, outgoing) = mpsc::channel(RESPONSE_CAPACITY);
@@ -84,9 +83,9 @@ async fn stream(
         let node = name.clone();
         let log = log.clone();
         let Some(cluster) = cluster.borrow().clone() else { continue };
-        let drills = Arc::clone(drills);
+        let resources = Arc::clone(resources);
         in_progress.spawn(async move {
-            let work = Box::pin(work_order::run(&node, &cluster, &log, &drills, order.work));
+            let work = Box::pin(work_order::run(&node, &cluster, &log, &resources, order.work));
             let outcome = Some(
                 AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| panicked(&node)),
             );
@@ -213,9 +212,13 @@ mod tests {
             drop(orders);
             socket
         };
-        let drills = Arc::new(DrillRoles::new(false));
+        let resources = Arc::new(WorkResources {
+            drills: crate::drill::DrillRoles::new(false),
+            comparisons: Default::default(),
+            shards: mpsc::channel(1).0,
+        });
         let (ended, mut socket) =
-            tokio::join!(stream(&name, 1, &leader, &cluster, &log, &drills), accepted);
+            tokio::join!(stream(&name, 1, &leader, &cluster, &log, &resources), accepted);
         ended.expect("closed in order");
         let mut received = Vec::new();
         let end = timeout(Duration::from_secs(2), socket.read_to_end(&mut received)).await;

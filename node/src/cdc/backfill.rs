@@ -8,7 +8,6 @@
 
 mod executor;
 mod join;
-mod periodic;
 mod status;
 
 use std::sync::Arc;
@@ -16,27 +15,27 @@ use std::time::Duration;
 
 use actix::prelude::{ArbiterHandle, Recipient};
 pub(crate) use status::TableStatus;
-use tidewire_cdc::checks::backfill::{self, ComparisonRequest, IDLE_INTERVAL, withholding_events};
+use tidewire_cdc::checks::backfill::{self, IDLE_INTERVAL, withholding_events};
 use tidewire_cdc::replication::holder::SessionOwner;
-use tidewire_cdc::stream::decode::{Charset, encoding_state};
+use tidewire_cdc::stream::decode::Charset;
 use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::changelog::repairs_truncates;
 use tidewire_kafka::KafkaSettings;
 use tidewire_postgres::{Feedback, SourceConnector};
 use tidewire_shared::documents::spec::{Limits, PostgresTask};
-use tidewire_shared::{Fault, Lsn, ShardReport, TableOid};
+use tidewire_shared::{Lsn, TableOid};
 use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::executor::BackfillExecutor;
-use self::periodic::ScheduledComparisons;
 use super::pipeline::DecodeInput;
 use super::state::{OtherTasks, ShardContext};
-use super::verify::{RepairInput, RequestedDifferences};
 use crate::clock::wall_now;
 use crate::runtime::exit::PartResult;
+use crate::runtime::jobs::PeriodicJob;
+use crate::runtime::periodic::PeriodicPart;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::repeating::RepeatingPart;
 use crate::runtime::stage::{BatchMessage, forward};
@@ -49,8 +48,6 @@ pub(crate) struct Backfills {
     pub(crate) context: ShardContext,
     pub(crate) other_tasks: OtherTasks,
     pub(crate) owner: SessionOwner,
-    /// `snapshot.verifyInterval`.
-    pub(crate) verify_interval: Option<Duration>,
     /// The encoding of the stream's text; `None` for UTF-8.
     pub(crate) charset: Option<Charset>,
     /// Whether the stream must reconnect after a table has joined the publication, which depends on
@@ -105,13 +102,6 @@ impl TrackerLink {
         self.view.borrow().clone()
     }
 
-    /// Waits until this many observations of the catalog have taken effect.
-    pub(super) async fn wait_for_observations(&mut self, count: u64) {
-        while self.view.borrow_and_update().observations < count {
-            self.changed_within(IDLE_INTERVAL).await;
-        }
-    }
-
     /// Waits until the tracker's view changes, but no longer than `limit`.
     async fn changed_within(&mut self, limit: Duration) {
         // The sender has been dropped, so the pipeline is stopping. Wait to be cancelled.
@@ -122,20 +112,16 @@ impl TrackerLink {
 }
 
 impl Backfills {
-    /// Starts the actors for the task's snapshots and repairs, and for the results of comparisons.
+    /// Starts the actors for the task's snapshots and repairs, and lets the shard's comparisons use
+    /// this pipeline.
     pub(super) fn spawn(self, pipeline: &Pipeline, arbiter: &ArbiterHandle, link: &TrackerLink) {
-        let backfills = Arc::new(self);
-        if let Some(comparisons) = ScheduledComparisons::new(&backfills, link) {
-            pipeline.spawn_repeating("comparisons", arbiter, comparisons);
-        }
-        let requests = RequestedDifferences::new(backfills.owner.shard.clone(), link.clone());
-        pipeline.spawn_repeating("verifications", arbiter, requests);
+        self.context.state.comparisons.attach(&self, link);
+        let steps = Arc::new(Notify::new());
+        let progress = BackfillProgress { steps: Arc::clone(&steps) };
+        pipeline.spawn_periodic(arbiter, &self.context.telemetry.jobs, progress);
         pipeline.spawn_repeating("withholding", arbiter, WithholdingLimit { link: link.clone() });
-        pipeline.spawn_repeating(
-            "backfills",
-            arbiter,
-            TableReads { backfills, link: link.clone() },
-        );
+        let reads = TableReads { backfills: Arc::new(self), link: link.clone(), steps };
+        pipeline.spawn_repeating("table reads", arbiter, reads);
     }
 
     /// Fetches the topics of other tasks from the leader in advance, if the task repairs truncates.
@@ -150,24 +136,6 @@ impl Backfills {
         }
     }
 
-    async fn comparison_input(
-        &self,
-        link: &TrackerLink,
-        request: ComparisonRequest,
-    ) -> Result<RepairInput, Fault> {
-        let other_topics = self.other_tasks.topics().await?;
-        Ok(RepairInput {
-            task: self.context.task()?,
-            owner: self.owner.clone(),
-            source: self.source.clone(),
-            target: self.target.clone(),
-            set: link.view().in_force.set,
-            other_topics,
-            encoding: encoding_state(&link.view().tables),
-            request,
-        })
-    }
-
     fn flush_wal(&self, fence: Lsn) {
         flush_wal(&self.feedback, self.heartbeat_request.as_deref(), fence);
     }
@@ -179,22 +147,19 @@ impl Backfills {
     }
 }
 
-/// Returns the LSN before which everything is durable at the target.
-fn delivered_lsn(report: &ShardReport) -> Lsn {
-    if report.caught_up { report.durable_lsn.max(report.source_lsn) } else { report.durable_lsn }
-}
-
 /// Reads the tables for snapshots and repairs, once they have joined the publication.
 struct TableReads {
     backfills: Arc<Backfills>,
     link: TrackerLink,
+    /// Notified whenever the backfill takes a step, also while it has nothing to read.
+    steps: Arc<Notify>,
 }
 
 impl RepeatingPart for TableReads {
     /// Lasts until a table set interrupts the backfill, because [`backfill::run`] chooses each next
     /// read itself.
     async fn step(&mut self) -> PartResult {
-        let Self { backfills, link } = &*self;
+        let Self { backfills, link, steps } = &*self;
         let begun = link.view().in_force;
         let task = &backfills.context.task()?;
         // The lower of the two rates applies. A rate of 0 means no limit.
@@ -211,7 +176,7 @@ impl RepeatingPart for TableReads {
         let interruptions = begun.interruptions;
         let version = begun.set.version;
         drop(begun);
-        let executor = BackfillExecutor::new(backfills, task, link.clone(), interruptions);
+        let executor = BackfillExecutor::new(backfills, task, link.clone(), interruptions, steps);
         let work = async {
             let reads = Box::pin(backfill::run(settings, executor));
             let joins = join::run(backfills, link, interruptions);
@@ -229,6 +194,25 @@ impl RepeatingPart for TableReads {
         comparison.take_if(|running| {
             running.tables.iter().any(|table| in_force.changed_in(*table) > version)
         });
+        Ok(None)
+    }
+}
+
+/// Reports the steps of the backfill as the rounds of a job. Its errors are those of its tables.
+struct BackfillProgress {
+    steps: Arc<Notify>,
+}
+
+impl PeriodicPart for BackfillProgress {
+    const JOB: &'static PeriodicJob =
+        &PeriodicJob::new("backfills", "snapshots and repairs do not advance");
+
+    async fn pause(&mut self) {
+        tokio::time::sleep(IDLE_INTERVAL).await;
+    }
+
+    async fn round(&mut self) -> PartResult {
+        self.steps.notified().await;
         Ok(None)
     }
 }

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidewire_cdc::checks::backfill::periodic::{ChangeCounts, ComparisonAttempt, is_busy};
+use tidewire_cdc::checks::backfill::periodic::{ChangeCounts, is_busy};
 use tidewire_cdc::replication::catch_up::StreamReason;
 use tidewire_cdc::replication::topology::CopyTracker;
-use tidewire_delivery::signals::SignalQueue;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::documents::spec::{Limits, PostgresTask};
 use tidewire_shared::{Fault, FaultKind, TableOid};
@@ -15,12 +14,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::tables::TopicDemand;
-use super::verify::{PeriodicCheck, RepairComparison};
+use super::verify::{RepairComparison, ShardComparisons};
 use crate::leader::LeaderClient;
 use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long the stream waits for the leader's list of other tasks' topics before it reuses the last
@@ -65,7 +63,10 @@ impl ShardContext {
 /// A shared handle to the state that outlives a pipeline on the same node. An owner on another node
 /// rediscovers all of this state by itself.
 #[derive(Clone)]
-pub(crate) struct CdcState(Arc<Mutex<CdcStateInner>>);
+pub(crate) struct CdcState {
+    pub(crate) comparisons: ShardComparisons,
+    inner: Arc<Mutex<CdcStateInner>>,
+}
 
 #[derive(Default)]
 pub(super) struct CdcStateInner {
@@ -74,16 +75,9 @@ pub(super) struct CdcStateInner {
     /// The running comparison of a repair or check. It outlives a restart, because a large table
     /// can take longer to compare than the time between two restarts.
     pub(super) comparison: Option<RepairComparison>,
-    /// The scheduled comparison. It outlives a restart too, because it can take longer than the
-    /// time between two restarts.
-    pub(super) periodic_attempt: Option<ComparisonAttempt>,
-    /// The thread of the scheduled comparison, until it has a result.
-    pub(super) periodic_check: Option<PeriodicCheck>,
     /// The changes of each table at the last poll of the source's statistics, and when that was.
     pub(super) change_counts: BTreeMap<TableOid, ChangeCounts>,
     pub(super) statistics_polled_at: Option<Instant>,
-    /// The signals that those statistics have raised.
-    pub(super) table_signals: SignalQueue<TableOid>,
     /// The end of the pause after an error in reading a backlog by SQL.
     pub(super) streams_until: Option<Instant>,
     /// The last logged reason for streaming a backlog instead of reading it by SQL.
@@ -91,20 +85,15 @@ pub(super) struct CdcStateInner {
     /// Since when the standby with the slot has been unreachable, while the primary was not.
     pub(super) standby_missing_since: Option<Instant>,
     pub(super) slot_copies: CopyTracker,
-    log_ends: SharedLogEnds,
 }
 
 impl CdcState {
-    pub(crate) fn new(log_ends: SharedLogEnds) -> Self {
-        Self(Arc::new(Mutex::new(CdcStateInner { log_ends, ..CdcStateInner::default() })))
-    }
-
-    pub(super) fn log_ends(&self) -> SharedLogEnds {
-        self.lock().log_ends.clone()
+    pub(crate) fn new(comparisons: ShardComparisons) -> Self {
+        Self { comparisons, inner: Arc::default() }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, CdcStateInner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

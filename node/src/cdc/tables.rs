@@ -180,7 +180,7 @@ impl TableOwner {
         {
             self.catalog.poll_without_ddl(sql, inputs.visibility.clone()).await;
             self.problems.check_standby_names(sql).await?;
-            statistics::poll(&self.monitor, sql).await?;
+            self.catalog.suspect(statistics::poll(&self.monitor, sql).await?);
             if self.catalog.is_current() {
                 self.settled_inputs = settled_inputs;
             }
@@ -221,7 +221,7 @@ impl TableOwner {
             && restrictions.dropped_schemas.is_empty()
             && set.undelivered.waiting.iter().all(|table| table.oid == TableOid::INVALID);
         self.problems.report(sql, &self.objects, &earlier, chunk_faults).await?;
-        statistics::poll(&self.monitor, sql).await?;
+        self.catalog.suspect(statistics::poll(&self.monitor, sql).await?);
         if is_settled && self.catalog.is_current() {
             self.settled_inputs = inputs;
         }

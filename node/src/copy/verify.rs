@@ -24,7 +24,7 @@ use super::inspection::{InspectedTask, TopicPositions, TopicSelection};
 use super::maps::TaskMaps;
 use super::partition_log::ClusterReader;
 use crate::clock::wall_now;
-use crate::runtime::verification::{self, VerificationState};
+use crate::runtime::verification::{ComparisonClass, ComparisonQueue, VerificationState, spawn_runtime};
 
 /// A budget that no topic exceeds.
 const UNLIMITED_BYTES: u64 = 1 << 60;
@@ -32,10 +32,11 @@ const UNLIMITED_BYTES: u64 = 1 << 60;
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader
 /// can try another.
 pub(crate) fn start(
+    queue: &ComparisonQueue,
     cluster: &ClusterId,
     id: u64,
     order: VerifyStart,
-) -> Result<pb::VerifyTaskResponse, Fault> {
+) -> Result<(), Fault> {
     let VerifyStart {
         spec,
         task_id,
@@ -48,7 +49,12 @@ pub(crate) fn start(
     } = order;
     let task = InspectedTask::new(cluster, Some(CopyTask { spec, task_id, shards }))?;
     let selection = TopicSelection::new(request.unwrap_or_default().topics);
-    let compare = async move |verification: &VerificationState| {
+    let class =
+        if is_scheduled { ComparisonClass::ScheduledCopy } else { ComparisonClass::Requested };
+    let (permit, polled) = queue.admit(class, id)?;
+    let shared = polled.clone();
+    let compare = async move || {
+        let verification = &shared;
         verification.progress("reading the task's positions".to_owned())?;
         let progress = |activity| verification.progress(activity);
         let copied = task.copied()?;
@@ -72,11 +78,10 @@ pub(crate) fn start(
             if is_scheduled { run.compare_listed(&selection) } else { run.compare_all(&selection) };
         result.map_err(|fault| fault.of_task(&task.spec.name))
     };
-    if is_scheduled {
-        verification::start_scheduled(id, compare)
-    } else {
-        verification::start(id, compare)
-    }
+    spawn_runtime("verify", compare, move |result| {
+        drop(permit);
+        polled.finish(result);
+    })
 }
 
 struct CopyVerification<'a> {

@@ -1,6 +1,7 @@
-//! Runs verifications on their own threads, for as long as the leader keeps polling them.
+//! The queue in which the comparisons of a node wait for a thread, and the state that a running one
+//! shares with whoever has asked for it.
 //!
-//! A paced verification alternates between a short period of work, called a slice, and a sleep.
+//! A paced comparison alternates between a short period of work, called a slice, and a sleep.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use tidewire_proto::node::v1::Verify;
 use tidewire_proto::verify::v1::{ComparedTopic, Comparison, VerifyTaskResponse};
-use tidewire_shared::{Fault, FaultKind, Lsn};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tidewire_shared::{Fault, FaultKind};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A verification that has not been polled for this long has lost its leader or its client.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,96 +23,112 @@ const SLEEP_FACTOR: u32 = 7;
 /// for a server.
 const MAX_SLEEP: Duration = Duration::from_millis(250);
 
-/// Limits the memory, threads and files that verifications take from replication.
-static THREADS: Semaphore = Semaphore::const_new(2);
-/// The same for the comparisons that the leader schedules, which leave the others their threads.
-static SCHEDULED_THREADS: Semaphore = Semaphore::const_new(1);
-static RUNNING: Mutex<BTreeMap<u64, VerificationState>> = Mutex::new(BTreeMap::new());
+/// The kinds of comparison. Each has threads of its own, so none waits for another kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ComparisonClass {
+    /// `task verify`.
+    Requested,
+    /// A scheduled comparison of a copy, which the leader orders.
+    ScheduledCopy,
+    /// A scheduled comparison of tables.
+    ScheduledTables,
+    /// The comparison of a repair or a check.
+    Repair,
+}
 
-/// The state that a verification's thread shares with the leader's polls.
-#[derive(Clone)]
+/// A shared handle to the comparisons of a node. It limits the memory, threads and files that they
+/// take from replication.
+#[derive(Clone, Debug)]
+pub(crate) struct ComparisonQueue {
+    /// The threads of each [`ComparisonClass`].
+    threads: [Arc<Semaphore>; 4],
+    /// The comparisons that the leader polls, by their IDs.
+    polled: Arc<Mutex<BTreeMap<u64, VerificationState>>>,
+}
+
+/// The state that a comparison's thread shares with whoever has asked for it.
+#[derive(Clone, Debug)]
 pub(crate) struct VerificationState(Arc<Mutex<State>>);
 
+#[derive(Debug)]
 struct State {
     update: VerifyTaskResponse,
     fault: Option<Fault>,
-    delivered: Lsn,
-    abandoned_at: Instant,
+    /// When the leader last polled, if it has asked for the comparison.
+    polled_at: Option<Instant>,
+    is_cancelled: bool,
+    /// When the thread last called [`VerificationState::check`].
+    checked_at: Instant,
     /// When the thread last woke, if it paces itself.
     slice_start: Option<Instant>,
     is_paused: bool,
 }
 
-/// Starts `compare` on a new thread, because it blocks and computes for a long time.
-pub(crate) fn start(
-    id: u64,
-    compare: impl AsyncFnOnce(&VerificationState) -> Result<(), Fault> + Send + 'static,
-) -> Result<VerifyTaskResponse, Fault> {
-    let permit = THREADS.try_acquire().map_err(|_| {
-        Fault::new(
-            FaultKind::TargetBusy,
-            "verification",
-            "the node is already running two verifications, which is its limit",
-        )
-        .remedy("wait for another `tidewire task verify` command to finish")
-    })?;
-    Ok(register(id, spawn(permit, compare)?))
+impl Default for ComparisonQueue {
+    fn default() -> Self {
+        let threads = [2, 1, 1, 1].map(|count| Arc::new(Semaphore::new(count)));
+        Self { threads, polled: Arc::default() }
+    }
 }
 
-/// Like [`start`], for a comparison that nobody has requested.
-pub(crate) fn start_scheduled(
-    id: u64,
-    compare: impl AsyncFnOnce(&VerificationState) -> Result<(), Fault> + Send + 'static,
-) -> Result<VerifyTaskResponse, Fault> {
-    let permit = SCHEDULED_THREADS.try_acquire().map_err(|_| {
-        Fault::new(
-            FaultKind::TargetBusy,
-            "comparison",
-            "waits for an earlier one that has not ended",
-        )
-        .remedy("see the node's log")
-    })?;
-    Ok(register(id, spawn(permit, compare)?))
+impl ComparisonQueue {
+    /// Whether a comparison could start without waiting.
+    pub(crate) fn is_free(&self, class: ComparisonClass) -> bool {
+        self.threads[class as usize].available_permits() > 0
+    }
+
+    /// Waits for a thread, in the order of arrival.
+    pub(crate) async fn wait(&self, class: ComparisonClass) -> Result<OwnedSemaphorePermit, Fault> {
+        Arc::clone(&self.threads[class as usize]).acquire_owned().await.map_err(internal)
+    }
+
+    /// Takes a thread for a comparison that the leader polls under this `id`. Fails if none is free.
+    pub(crate) fn admit(
+        &self,
+        class: ComparisonClass,
+        id: u64,
+    ) -> Result<(OwnedSemaphorePermit, VerificationState), Fault> {
+        let threads = Arc::clone(&self.threads[class as usize]);
+        let permit = threads.try_acquire_owned().map_err(|_| busy(class))?;
+        let verification = VerificationState::new();
+        lock(&verification.0).polled_at = Some(Instant::now());
+
+        let mut polled = lock(&self.polled);
+        polled.retain(|_, other| !other.is_abandoned());
+        polled.insert(id, verification.clone());
+        Ok((permit, verification))
+    }
+
+    /// Answers the leader's poll or cancellation.
+    pub(crate) fn poll(&self, order: &Verify) -> Result<VerifyTaskResponse, Fault> {
+        let mut polled = lock(&self.polled);
+        let verification = polled.remove(&order.id).ok_or_else(abandoned)?;
+        if order.cancel {
+            verification.cancel();
+            return Ok(VerifyTaskResponse::default());
+        }
+
+        let mut state = lock(&verification.0);
+        state.polled_at = Some(Instant::now());
+        if !state.update.done {
+            if state.is_cancelled {
+                return Err(abandoned());
+            }
+            // The thread holds the only other references until it ends.
+            if Arc::strong_count(&verification.0) == 1 {
+                return Err(ended());
+            }
+            polled.insert(order.id, verification.clone());
+        }
+        let comparisons = std::mem::take(&mut state.update.comparisons);
+        let topics = std::mem::take(&mut state.update.topics);
+        let update = VerifyTaskResponse { comparisons, topics, ..state.update.clone() };
+        state.fault.take().map_or(Ok(update), Err)
+    }
 }
 
-/// Lets the leader poll a verification.
-fn register(id: u64, verification: VerificationState) -> VerifyTaskResponse {
-    let mut running = lock(&RUNNING);
-    running.retain(|_, other| other.check().is_ok());
-    running.insert(id, verification);
-    VerifyTaskResponse::default()
-}
-
-/// Runs `compare` on a new thread that holds `permit`. The comparison stops unless the caller
-/// regularly calls `keep_alive` on the returned handle.
-pub(crate) fn spawn(
-    permit: SemaphorePermit<'static>,
-    compare: impl AsyncFnOnce(&VerificationState) -> Result<(), Fault> + Send + 'static,
-) -> Result<VerificationState, Fault> {
-    let verification = VerificationState(Arc::new(Mutex::new(State {
-        update: VerifyTaskResponse::default(),
-        fault: None,
-        delivered: Lsn::ZERO,
-        abandoned_at: Instant::now() + POLL_TIMEOUT,
-        slice_start: None,
-        is_paused: false,
-    })));
-    let shared = verification.clone();
-    let ended = verification.clone();
-    spawn_runtime(
-        "verify",
-        async move || compare(&shared).await,
-        move |result| {
-            drop(permit);
-            let mut state = lock(&ended.0);
-            state.update.done = true;
-            state.fault = result.err();
-        },
-    )?;
-    Ok(verification)
-}
-
-/// Runs `work` on a new thread with its own runtime, and passes its result to `finish`.
+/// Runs `work` on a new thread with its own runtime, because it blocks and computes for a long
+/// time. Passes its result to `finish`.
 pub(crate) fn spawn_runtime(
     name: &str,
     work: impl AsyncFnOnce() -> Result<(), Fault> + Send + 'static,
@@ -126,47 +143,39 @@ pub(crate) fn spawn_runtime(
     thread.map(drop).map_err(internal)
 }
 
-/// Answers the leader's poll or cancellation.
-pub(crate) fn poll(order: &Verify) -> Result<VerifyTaskResponse, Fault> {
-    let mut running = lock(&RUNNING);
-    let verification = running.remove(&order.id).ok_or_else(abandoned)?;
-    if order.cancel {
-        verification.cancel();
-        return Ok(VerifyTaskResponse::default());
-    }
-    verification.keep_alive(Lsn(order.delivered_lsn));
-    let mut state = lock(&verification.0);
-    if !state.update.done {
-        // The thread holds the only other references until it ends.
-        if Arc::strong_count(&verification.0) == 1 {
-            return Err(internal("ended unexpectedly"));
-        }
-        running.insert(order.id, verification.clone());
-    }
-    let comparisons = std::mem::take(&mut state.update.comparisons);
-    let topics = std::mem::take(&mut state.update.topics);
-    let update = VerifyTaskResponse { comparisons, topics, ..state.update.clone() };
-    state.fault.take().map_or(Ok(update), Err)
-}
-
 impl VerificationState {
-    /// Tells the comparison how far the task has delivered. Returns the comparison's current
-    /// activity.
-    pub(crate) fn keep_alive(&self, delivered: Lsn) -> String {
-        let mut state = lock(&self.0);
-        state.delivered = delivered;
-        state.abandoned_at = Instant::now() + POLL_TIMEOUT;
-        state.update.activity.clone()
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Mutex::new(State {
+            update: VerifyTaskResponse::default(),
+            fault: None,
+            polled_at: None,
+            is_cancelled: false,
+            checked_at: Instant::now(),
+            slice_start: None,
+            is_paused: false,
+        })))
     }
 
     /// Makes the comparison stop at its next check.
     pub(crate) fn cancel(&self) {
-        lock(&self.0).abandoned_at = Instant::now();
+        lock(&self.0).is_cancelled = true;
     }
 
-    /// Fails if the verification was cancelled or is no longer polled.
+    /// Whether the comparison was cancelled or is no longer polled.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        let state = lock(&self.0);
+        state.is_cancelled || state.polled_at.is_some_and(|at| at.elapsed() >= POLL_TIMEOUT)
+    }
+
+    /// Notes that the thread does not hang, and fails if the comparison is abandoned.
     pub(crate) fn check(&self) -> Result<(), Fault> {
-        if Instant::now() < lock(&self.0).abandoned_at { Ok(()) } else { Err(abandoned()) }
+        lock(&self.0).checked_at = Instant::now();
+        if self.is_abandoned() { Err(abandoned()) } else { Ok(()) }
+    }
+
+    /// Returns when the thread last called [`Self::check`].
+    pub(crate) fn checked_at(&self) -> Instant {
+        lock(&self.0).checked_at
     }
 
     /// Publishes what the verification is doing, and fails like [`Self::check`].
@@ -174,6 +183,10 @@ impl VerificationState {
         lock(&self.0).update.activity = activity;
         self.end_slice()?;
         self.check()
+    }
+
+    pub(crate) fn activity(&self) -> String {
+        lock(&self.0).update.activity.clone()
     }
 
     /// Makes [`Self::progress`] block the thread for most of the time.
@@ -226,9 +239,11 @@ impl VerificationState {
         lock(&self.0).update.warnings.extend(warnings);
     }
 
-    /// Returns the LSN before which everything is durable at the target, as of the last poll.
-    pub(crate) fn delivered(&self) -> Lsn {
-        lock(&self.0).delivered
+    /// Publishes the end of the comparison.
+    pub(crate) fn finish(&self, result: Result<(), Fault>) {
+        let mut state = lock(&self.0);
+        state.update.done = true;
+        state.fault = result.err();
     }
 }
 
@@ -236,9 +251,23 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn abandoned() -> Fault {
+fn busy(class: ComparisonClass) -> Fault {
+    if class == ComparisonClass::Requested {
+        let message = "the node is already running two verifications, which is its limit";
+        return Fault::new(FaultKind::TargetBusy, "verification", message)
+            .remedy("wait for another `tidewire task verify` command to finish");
+    }
+    Fault::new(FaultKind::TargetBusy, "comparison", "waits for an earlier one that has not ended")
+        .remedy("see the node's log")
+}
+
+pub(crate) fn abandoned() -> Fault {
     Fault::new(FaultKind::Coordination, "verification", "is no longer running on the node")
         .remedy("verify again")
+}
+
+pub(crate) fn ended() -> Fault {
+    internal("ended unexpectedly")
 }
 
 pub(crate) fn internal(error: impl std::fmt::Display) -> Fault {

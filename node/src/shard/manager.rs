@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::ShardCommand;
 use super::supervisor::{NodeContext, ShardSupervisor};
+use crate::cdc::verify::ShardComparisons;
 use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::telemetry::ShardTelemetry;
 
@@ -32,6 +33,7 @@ struct RunningShard {
     ended: CancellationToken,
     revoked: bool,
     telemetry: ShardTelemetry,
+    comparisons: ShardComparisons,
     /// The supervisor's newest assignment.
     assignment: watch::Sender<Arc<ShardAssignment>>,
 }
@@ -83,6 +85,11 @@ impl ShardManager {
         match command {
             ShardCommand::Run(assignment) => self.assign(*assignment),
             ShardCommand::Stop(shard, epoch) => self.revoke(shard, epoch),
+            ShardCommand::Verify(shard, order) => {
+                if let Some(running) = self.running.get(&shard) {
+                    running.comparisons.verify(*order);
+                }
+            }
             ShardCommand::Prepare { shard, epoch, spec, reason } => {
                 if !reason.is_empty() {
                     self.context.log.for_shard(&shard, epoch).notice(reason);
@@ -113,6 +120,7 @@ impl ShardManager {
             ShardSupervisor::new(assignment, self.context.clone(), stop.clone());
         let telemetry = supervisor.telemetry().clone();
         let assignment = supervisor.updates();
+        let comparisons = supervisor.comparisons();
         let outbox = self.outbox.clone();
         let id = shard.clone();
         let done = ended.clone().drop_guard();
@@ -126,7 +134,7 @@ impl ShardManager {
             supervisor.run().await;
             drop(done);
         });
-        let running = RunningShard { epoch, stop, ended, revoked: false, telemetry, assignment };
+        let running = RunningShard { epoch, stop, ended, revoked: false, telemetry, comparisons, assignment };
         self.running.insert(shard, running);
     }
 

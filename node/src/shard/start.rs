@@ -22,6 +22,7 @@ use super::supervisor::{NodeContext, no_cluster};
 use crate::cdc::pipeline::{PostgresParts, build_postgres};
 use crate::cdc::startup::{PostgresStartup, warm_up};
 use crate::cdc::state::{CdcState, OtherTasks};
+use crate::cdc::verify::ShardComparisons;
 use crate::copy::listing::TopicListing;
 use crate::copy::pipeline::CopyShard;
 use crate::copy::startup::KafkaStartup;
@@ -55,11 +56,12 @@ impl ShardState {
     pub(super) fn new(
         assignment: &ShardAssignment,
         context: &NodeContext,
+        comparisons: ShardComparisons,
     ) -> Self {
         Self {
             copy: CopyState::new(assignment),
             listing: context.listings.of_task(&assignment.shard.task),
-            cdc: CdcState::default(),
+            cdc: CdcState::new(comparisons),
             other_tasks: OtherTasks {
                 known_topics: tokio::sync::watch::Sender::new(None),
                 leader: context.leader.clone(),

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use tidewire_shared::status::report::ShardReport;
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, RetryClass, TaskSpec};
 use tokio::sync::watch;
@@ -15,6 +16,7 @@ use super::backoff::ShardBackoff;
 use super::start::{self, PipelineParts, ShardState};
 use crate::addresses;
 use crate::arbiters::Arbiters;
+use crate::cdc::verify::{ComparisonActor, ShardComparisons};
 use crate::clock::{monotonic_now, wall_now};
 use crate::copy::end_offsets;
 use crate::copy::listing::TopicListings;
@@ -26,6 +28,7 @@ use crate::runtime::exit::{PipelineExit, RestartReason};
 use crate::runtime::lineage::LineageChecker;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::runtime::verification::ComparisonQueue;
 use crate::task_log::{RepeatLimiter, TaskLog};
 
 /// The resources that all shards of a node share.
@@ -42,6 +45,7 @@ pub(crate) struct NodeContext {
     pub(crate) log: TaskLog,
     pub(crate) lineage: LineageChecker,
     pub(crate) listings: TopicListings,
+    pub(crate) comparisons: ComparisonQueue,
 }
 
 impl NodeContext {
@@ -61,6 +65,8 @@ pub(crate) struct ShardSupervisor {
     stop: CancellationToken,
     telemetry: ShardTelemetry,
     state: ShardState,
+    /// Runs the comparisons of tables beside the pipelines. `None` once the shard runs.
+    comparer: Option<ComparisonActor>,
 }
 
 /// How one attempt ended.
@@ -91,16 +97,21 @@ impl ShardSupervisor {
             received: Some(assignment.version()),
             ..ShardReport::initial(assignment.shard.clone(), assignment.epoch)
         };
-        let state = ShardState::new(&assignment, &context);
         let telemetry = ShardTelemetry::new(assignment.spec.name().clone(), report, log);
+        let (comparer, comparisons) = ComparisonActor::new(&context.comparisons, &telemetry);
+        let state = ShardState::new(&assignment, &context, comparisons);
         let assignment = Arc::new(assignment);
         let updates = watch::Sender::new(Arc::clone(&assignment));
-        Self { assignment, updates, context, stop, telemetry, state }
+        Self { assignment, updates, context, stop, telemetry, state, comparer: Some(comparer) }
     }
 
     /// Returns the sender of the later assignments of this epoch.
     pub(crate) fn updates(&self) -> watch::Sender<Arc<ShardAssignment>> {
         self.updates.clone()
+    }
+
+    pub(crate) fn comparisons(&self) -> ShardComparisons {
+        self.state.cdc.comparisons.clone()
     }
 
     pub(crate) fn telemetry(&self) -> &ShardTelemetry {
@@ -109,12 +120,14 @@ impl ShardSupervisor {
 
     /// Runs the shard in a span that gives each of its log lines the task, shard and epoch. The
     /// span has the highest level, so that no filter hides it.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(mut self) {
+        let comparer = OptionFuture::from(self.comparer.take().map(|actor| Box::pin(actor.run())));
         let ShardAssignment { spec, shard, epoch, .. } = &*self.assignment;
         let span = tracing::error_span!("shard", task = %spec.name(), %shard, %epoch);
         let run = async {
             tokio::select! {
                 () = self.serve() => {}
+                Some(()) = comparer => {}
                 () = end_offsets::monitor(spec, &self.telemetry, &self.state.copy) => {}
             }
         };

@@ -15,6 +15,8 @@ const POSTGRES_JOBS: &[&str] = &[
     "slot_copies",
     "heartbeat",
     "cleanup_policies",
+    "backfills",
+    "comparisons",
     "target_topics",
     "target_offsets",
     "target_logs",

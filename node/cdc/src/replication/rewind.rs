@@ -169,7 +169,7 @@ impl RewindInput<'_> {
         let has_gap = self.gap > Gap::Rewind || !self.only_repeats_changes();
         let gap = before.gap.max(has_gap.then_some(self.gap));
         let mut state = TableStates::new(TablePositions { gap, ..before.clone() });
-        for table in before.joining.keys() {
+        for table in before.known.keys().chain(before.joining.keys()) {
             state.apply(*table, TableEvent::Rewound);
         }
         for table in before.scans.keys().filter(|oid| !self.outboxes.contains(oid)) {

@@ -23,7 +23,7 @@ use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, Drift, DriftCause, Gap, Lsn, PartialRows, Repair, RepairFailure, RepairPhase,
-    Resolution, ScanRange, SnapshotPhase, TableOid, TablePositions, TableScan, WallTime,
+    Resolution, ScanRange, SnapshotPhase, TableOid, TablePositions, TableScan, WallTime, Xid,
 };
 
 pub(crate) use self::finding::HIDDEN_KEY_CHANGES;
@@ -74,7 +74,11 @@ pub enum TableEvent<'a> {
 
     /// The table's topic may no longer match it. The text is that of the warning.
     Drifted(DriftCause, &'a str),
-    /// The stream has passed a truncate.
+    /// The deletes of a truncate are about to be written, before the stream passes it.
+    TruncateBegun,
+    /// The stream has passed a truncate, or will not. This is its transaction, if it was delivered.
+    TruncatePassed(Option<Xid>),
+    /// The deletes of a truncate are durable.
     Truncated {
         /// The end of its topic at that point.
         end: PartitionOffsets,
@@ -164,8 +168,8 @@ pub struct TableStates {
     stored: Arc<TablePositions>,
     /// The tables whose check has begun since their last drift.
     checks: BTreeSet<TableOid>,
-    /// The latest `task verify` that has begun on each table since its last drift.
-    requests: BTreeMap<TableOid, u64>,
+    /// The observations of the catalog that may still explain each new difference.
+    awaited_observations: BTreeMap<TableOid, u32>,
     /// The tables whose repair has begun since a record last lacked a TOAST value.
     without_placeholders: BTreeSet<TableOid>,
     /// The warnings that have not been logged yet.
@@ -231,16 +235,20 @@ impl TableStates {
                 | TableEvent::Rewound
                 | TableEvent::Reconfigured
                 | TableEvent::Truncated { .. }
+                | TableEvent::TruncatePassed(_)
         );
         self.transition(table, event);
 
         // A snapshot or a repair changes the topic, which outdates a running comparison.
-        let awaits_rows =
-            matches!(self.snapshot_phase(table), SnapshotPhase::Joining | SnapshotPhase::Pending)
-                || self.repair_phase(table) == RepairPhase::Running;
-        if interrupts || awaits_rows {
-            self.interrupt_comparisons(table);
+        if interrupts || self.awaits_rows(table) {
+            self.outdate_comparisons(table);
         }
+    }
+
+    /// Whether a table has a snapshot or a repair that is queued or running.
+    pub(crate) fn awaits_rows(&self, table: TableOid) -> bool {
+        matches!(self.snapshot_phase(table), SnapshotPhase::Joining | SnapshotPhase::Pending)
+            || self.repair_phase(table) == RepairPhase::Running
     }
 
     fn transition(&mut self, table: TableOid, event: TableEvent<'_>) {
@@ -287,6 +295,8 @@ impl TableStates {
                 self.edit_comparison(table, |state| state.has_all_rows = true);
             }
             TableEvent::Drifted(cause, message) => self.raise(table, cause, message),
+            TableEvent::TruncateBegun => self.edit(table, |entry| entry.is_truncating = true),
+            TableEvent::TruncatePassed(delivered_in) => self.pass_truncate(table, delivered_in),
             TableEvent::Truncated { end, is_empty } => self.edit_existing(table, |entry| {
                 entry.truncate_offsets = end;
                 entry.has_unmasked_records &= !is_empty;
@@ -514,6 +524,17 @@ impl TableStates {
                 cause.is_resolved_by(Resolution::Snapshot) && Some(cause) != kept
             });
         }
+    }
+
+    /// A truncate that was delivered needs no warning. It can conceal another change of the table's
+    /// file, however, so it counts as a signal.
+    fn pass_truncate(&mut self, table: TableOid, delivered_in: Option<Xid>) {
+        self.edit_existing(table, |entry| {
+            entry.is_truncating = false;
+            entry.truncated_by = delivered_in;
+            entry.is_checked = false;
+        });
+        self.suspect(table, false);
     }
 
     fn end_snapshot(&mut self, table: TableOid) {

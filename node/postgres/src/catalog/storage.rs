@@ -79,7 +79,9 @@ pub async fn storage(
          c.oid <> w.id AND {IS_NATIVE} AND (NOT {is_chunk} OR EXISTS (SELECT FROM pg_inherits i \
            WHERE inhrelid = c.oid AND age({published_by}) >= age(i.xmin))), \
          ARRAY(SELECT attname::text FROM {LATER_LABELS} AND age(e.xmin) BETWEEN 0 AND age(a.xmin)), \
-         {is_compressed} \
+         {is_compressed}, \
+         (SELECT a.xmin::text::oid FROM pg_attribute a WHERE a.attrelid = c.oid AND c.oid = w.id \
+           AND a.attnum > 0 AND a.xmin = d.xmin LIMIT 1) \
          FROM unnest($1::oid[]) AS w(id) \
          CROSS JOIN LATERAL (SELECT w.id UNION {}) AS t(id) JOIN pg_class c ON c.oid = t.id \
          LEFT JOIN LATERAL (SELECT x AS xmin FROM (SELECT a.xmin AS x FROM pg_attribute a \
@@ -121,6 +123,8 @@ pub async fn storage(
         // The rows are sorted by the age of their DDL, so a table's first transaction is its
         // newest.
         table.altered_by = table.altered_by.or(row.value::<Option<u32>>(5)?.map(Xid));
+        let columns_altered_by = row.value::<Option<u32>>(10)?.map(Xid);
+        table.columns_altered_by = table.columns_altered_by.or(columns_altered_by);
     }
 
     add_composite_columns(sql, &mut storage).await?;

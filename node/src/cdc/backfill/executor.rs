@@ -20,10 +20,11 @@ use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{
     Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan, WallTime,
 };
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::{Backfills, TrackerLink, delivered_lsn};
-use crate::cdc::verify::{KeyFile, RepairComparison, RowEncoder, RowFormat};
+use super::{Backfills, TrackerLink};
+use crate::cdc::verify::{KeyFile, RowEncoder, RowFormat};
 use crate::clock::wall_now;
 
 pub(super) struct BackfillExecutor<'a> {
@@ -32,6 +33,7 @@ pub(super) struct BackfillExecutor<'a> {
     link: TrackerLink,
     /// The number of interruptions before this backfill.
     interruptions: u64,
+    steps: &'a Notify,
     started: Instant,
     reader: Option<TableReader>,
     /// The small tables that are still to be read.
@@ -46,12 +48,14 @@ impl<'a> BackfillExecutor<'a> {
         task: &'a PostgresTask,
         link: TrackerLink,
         interruptions: u64,
+        steps: &'a Notify,
     ) -> Self {
         Self {
             backfills,
             task,
             link,
             interruptions,
+            steps,
             started: Instant::now(),
             reader: None,
             small_tables: None,
@@ -70,20 +74,13 @@ impl<'a> BackfillExecutor<'a> {
         }
     }
 
-    /// Tells the running comparison how far the task has delivered. Returns the comparison's result
-    /// once it has finished.
-    fn poll_comparison(&self) -> Option<Result<TableOutcomes<KeyFile>, Fault>> {
-        let Backfills { context, status, .. } = self.backfills;
-        let report = context.telemetry.status.report();
-
-        let mut state = context.state.lock();
+    /// Returns the result of the running comparison once it has finished.
+    fn take_comparison(&self) -> Option<Result<TableOutcomes<KeyFile>, Fault>> {
+        let mut state = self.backfills.context.state.lock();
         let Some(comparison) = &mut state.comparison else { return Some(Ok(Vec::new())) };
-        let (activity, result) = comparison.poll(delivered_lsn(&report));
-        let tables = comparison.tables.clone();
-        drop(state);
-
-        status.set_repair_activity(&tables, Some(activity));
-        result
+        let result = comparison.try_result()?;
+        state.comparison = None;
+        Some(result)
     }
 }
 
@@ -97,10 +94,12 @@ impl PipelineSteps for BackfillExecutor<'_> {
     }
 
     async fn send(&mut self, event: TrackerMessage) {
+        self.steps.notify_one();
         self.link.send(TrackerMessage::OfBackfill(self.interruptions, Box::new(event))).await;
     }
 
     async fn wait_for_tracker(&mut self, limit: Duration) {
+        self.steps.notify_one();
         self.link.changed_within(limit).await;
     }
 
@@ -153,6 +152,7 @@ impl PipelineSteps for BackfillExecutor<'_> {
     }
 
     async fn sleep(&mut self, duration: Duration) {
+        self.steps.notify_one();
         sleep(duration).await;
     }
 }
@@ -311,37 +311,22 @@ impl ComparisonSteps for BackfillExecutor<'_> {
     }
 
     fn can_compare(&self) -> bool {
-        RepairComparison::can_start()
+        self.backfills.context.state.comparisons.can_repair()
     }
 
     async fn start_comparison(&mut self, request: ComparisonRequest) -> Result<(), Fault> {
-        let backfills = self.backfills;
-        let input = backfills.comparison_input(&self.link, request).await?;
-        let comparison = RepairComparison::start(input).await?;
-        backfills.context.state.lock().comparison = Some(comparison);
+        let state = &self.backfills.context.state;
+        state.lock().comparison = Some(state.comparisons.repair(request));
         Ok(())
     }
 
-    /// Waits for the running comparison and returns its outcomes. Fails if another task has begun
-    /// to write to a topic in the meantime; the comparison is then repeated.
     async fn finish_comparison(&mut self) -> Result<TableOutcomes<KeyFile>, Fault> {
-        let result = loop {
-            match self.poll_comparison() {
-                Some(result) => break result,
-                None => sleep(POLL_INTERVAL).await,
+        loop {
+            if let Some(result) = self.take_comparison() {
+                return result;
             }
-        };
-        let ended = self.backfills.context.state.lock().comparison.take();
-        let outcomes = result?;
-
-        let other_topics = self.backfills.other_tasks.topics().await?;
-        let were_all_known = other_topics
-            .iter()
-            .all(|topic| ended.iter().any(|comparison| comparison.other_topics.contains(topic)));
-        if were_all_known {
-            return Ok(outcomes);
+            self.sleep(POLL_INTERVAL).await;
         }
-        Err(Fault::new(FaultKind::TargetBusy, "comparison", "another task has new topics"))
     }
 
     fn discard_comparison(&mut self) {

@@ -94,7 +94,7 @@ impl TableStatus {
     }
 
     /// Sets the tables of the running scheduled comparison.
-    pub(super) fn set_compared(&self, tables: BTreeSet<TableOid>) {
+    pub(crate) fn set_compared(&self, tables: BTreeSet<TableOid>) {
         self.update(|board| {
             let earlier = std::mem::replace(&mut board.compared, tables);
             Outdated::Tables(&earlier ^ &board.compared)
@@ -152,7 +152,7 @@ impl TableStatus {
     }
 
     /// Sets or clears what the repair of some tables is doing.
-    pub(super) fn set_repair_activity(&self, tables: &[TableOid], activity: Option<String>) {
+    pub(crate) fn set_repair_activity(&self, tables: &[TableOid], activity: Option<String>) {
         self.update(|board| {
             let activities =
                 activity.iter().flat_map(|text| tables.iter().map(|table| (*table, text.clone())));

@@ -205,7 +205,6 @@ impl CdcPipelineBuilder<'_> {
             other_tasks: self.other_tasks.clone(),
             owner: stream.owner.clone(),
             charset: stream.charset.clone(),
-            verify_interval: self.task.snapshot.verify_interval.map(|interval| interval.duration()),
             must_reconnect: stream.must_reconnect,
             feedback: stream.feedback.clone(),
             heartbeat_request,

@@ -8,6 +8,7 @@ use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::table_rules::TableMatch;
 use tidewire_cdc::values::visibility::Visibility;
+use tidewire_delivery::target_logs::{LogSignal, PendingSignals};
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::{Catalog, CatalogEntry, Fault, Lsn, TableOid};
@@ -42,10 +43,12 @@ pub(super) struct CatalogMonitor {
     /// The fence of the last observation: the WAL position that the stream must pass before the
     /// decode stage applies that observation.
     fence: Lsn,
-    /// The truncations of target topics that this pipeline has passed to the decode stage, and the
+    /// The signals of the target's logs that this pipeline has passed to the decode stage, and the
     /// fence of the latest one.
-    truncations: BTreeMap<String, u64>,
-    truncations_fence: Lsn,
+    signals: PendingSignals,
+    signals_fence: Lsn,
+    /// The tables that have another signal, which the next observation passes on.
+    suspected: Vec<TableOid>,
 }
 
 enum Description {
@@ -95,8 +98,9 @@ impl CatalogMonitor {
             locks,
             sending: None,
             fence: Lsn::ZERO,
-            truncations: BTreeMap::new(),
-            truncations_fence: Lsn::ZERO,
+            signals: PendingSignals::new(),
+            signals_fence: Lsn::ZERO,
+            suspected: Vec::new(),
         }
     }
 
@@ -118,6 +122,11 @@ impl CatalogMonitor {
     pub(super) async fn poll_without_ddl(&mut self, sql: &mut Sql, visibility: Visibility) {
         let reporter = Arc::clone(&self.reporter);
         reporter.run(self.compare(sql, None, Some(visibility))).await;
+    }
+
+    /// Makes the comparisons of `tables` due before their turn.
+    pub(super) fn suspect(&mut self, tables: Vec<TableOid>) {
+        self.suspected.extend(tables);
     }
 
     /// Whether the last call of [`Self::poll`] has described every table of the catalog.
@@ -144,7 +153,7 @@ impl CatalogMonitor {
                 observation.dropped_restricted.clone_from(&reviewed.dropped);
                 observation.dropped_schemas.clone_from(&reviewed.dropped_schemas);
             }
-            self.add_truncations(&mut observation, &view);
+            self.add_signals(&mut observation, &view);
             self.fence = observation.fence;
             waits_for_fence = !observation.is_empty();
             let event = TrackerMessage::Observed(Box::new(observation));
@@ -160,36 +169,39 @@ impl CatalogMonitor {
         Ok(())
     }
 
-    /// Adds the tables of newly truncated topics. A truncation counts as reported only once its
-    /// fence is durable, so that the next pipeline repeats a warning that this one could not
-    /// commit.
-    fn add_truncations(&mut self, observation: &mut CatalogObservation, view: &TrackerView) {
+    /// Adds the tables whose topics have new signals. A signal is confirmed only once its fence is
+    /// durable, so that the next pipeline repeats one whose effect this one could not commit.
+    fn add_signals(&mut self, observation: &mut CatalogObservation, view: &TrackerView) {
         let SourceMonitor { context, feedback, .. } = &*self.monitor;
-        let log_ends = context.state.log_ends();
-        if feedback.flushed() >= self.truncations_fence {
-            log_ends.lock().mark_reported(std::mem::take(&mut self.truncations));
+        let mut logs = context.telemetry.target_logs.lock();
+        if feedback.flushed() >= self.signals_fence {
+            logs.confirm_signals(std::mem::take(&mut self.signals));
         }
-        let unreported = log_ends.lock().unreported();
-        for (topic, count) in unreported {
-            let passed_count = self.truncations.insert(topic.clone(), count);
-            if passed_count == Some(count) {
-                continue;
+        let mut new = logs.pending_signals().clone();
+        drop(logs);
+        new.retain(|key, number| self.signals.insert(key.clone(), *number) != Some(*number));
+
+        observation.suspected.extend(self.suspected.drain(..).map(|table| (table, false)));
+        let mut by_topic = BTreeMap::<_, Vec<_>>::new();
+        for (topic, signal) in new.into_keys() {
+            self.signals_fence = observation.fence;
+            tracing::info!(topic, ?signal, "a target topic has a signal");
+            if signal == LogSignal::Truncated {
+                context.telemetry.log.notice(format!(
+                    "topic {topic} has lost records: a partition's log was truncated, as after an \
+                     unclean leader election"
+                ));
             }
-            self.truncations_fence = observation.fence;
-            context.telemetry.log.notice(format!(
-                "topic {topic} has lost records: a partition's log was truncated, as after an \
-                 unclean leader election"
-            ));
-            let in_topic = view
-                .in_force
-                .set
-                .tables
-                .iter()
-                .filter(|table| table.topic == topic)
-                .map(|table| table.oid);
-            observation
-                .lost_records
-                .extend(in_topic.filter(|oid| view.tables.catalog.contains_key(oid)));
+            by_topic.entry(topic).or_default().push(signal);
+        }
+
+        let tables = view.in_force.set.tables.iter();
+        for table in tables.filter(|table| view.tables.catalog.contains_key(&table.oid)) {
+            let Some(signals) = by_topic.get(&table.topic) else { continue };
+            observation.suspected.insert(table.oid, signals.contains(&LogSignal::DeletedRecords));
+            if signals.contains(&LogSignal::Truncated) {
+                observation.lost_records.push(table.oid);
+            }
         }
     }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use tidewire_cdc::checks::backfill::periodic::ChangeCounts;
-use tidewire_delivery::signals::ComparisonSignal;
 use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::count_changes;
 use tidewire_shared::{Fault, TableActivity, TableOid};
@@ -12,15 +11,12 @@ use tokio::time::Instant;
 use crate::cdc::monitor::SourceMonitor;
 use crate::timing::TIMING;
 
-/// Raises a signal for each table whose changes are not delivered, if a poll is due.
-pub(super) async fn poll(monitor: &SourceMonitor, sql: &Sql) -> Result<(), Fault> {
+/// Returns the tables whose changes are not delivered, if a poll is due.
+pub(super) async fn poll(monitor: &SourceMonitor, sql: &Sql) -> Result<Vec<TableOid>, Fault> {
     let polled_at = monitor.context.state.lock().statistics_polled_at;
     let is_due = polled_at.is_none_or(|at| at.elapsed() >= TIMING.statistics_poll);
-    if !is_due || monitor.task.snapshot.verify_interval.is_none() {
-        return Ok(());
-    }
-    if monitor.context.is_busy() {
-        return Ok(());
+    if !is_due || monitor.task.snapshot.verify_interval.is_none() || monitor.context.is_busy() {
+        return Ok(Vec::new());
     }
     let activities: Vec<_> = monitor.context.telemetry.status.read_tables(|tables| {
         let published = tables.iter().filter(|table| table.published);
@@ -39,6 +35,7 @@ pub(super) async fn poll(monitor: &SourceMonitor, sql: &Sql) -> Result<(), Fault
     let state = &mut *monitor.context.state.lock();
     state.statistics_polled_at = Some(Instant::now());
     let mut earlier = std::mem::take(&mut state.change_counts);
+    let mut suspected = Vec::new();
     for (oid, activity) in activities {
         let TableActivity { inserts, updates, deletes, .. } = activity.unwrap_or_default();
         let delivered = inserts + updates + deletes;
@@ -47,11 +44,12 @@ pub(super) async fn poll(monitor: &SourceMonitor, sql: &Sql) -> Result<(), Fault
         let mut changes =
             earlier.remove(&oid).unwrap_or_else(|| ChangeCounts::new(counted, delivered));
         if changes.observe(counted, delivered) {
-            state.table_signals.raise(oid, ComparisonSignal::UndeliveredChanges);
+            tracing::info!(table = %oid, "the source counts changes that were not delivered");
+            suspected.push(oid);
         }
         state.change_counts.insert(oid, changes);
     }
-    Ok(())
+    Ok(suspected)
 }
 
 /// Returns the changes of all `relations`, or `None` if there are no relations.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tidewire_cdc::checks::backfill::ComparisonMode;
 use tidewire_cdc::checks::verify::EncodedRows;
 use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::decode::{ChangeDecoder, Charset, DecoderOptions};
@@ -17,7 +18,6 @@ use tidewire_registry::RegistryClient;
 use tidewire_shared::documents::spec::{PostgresTask, RecordKey, SnapshotMarker};
 use tidewire_shared::{Fault, Lsn, TablePositions};
 
-use super::ComparisonMode;
 use crate::runtime::blocking::blocking;
 
 /// The settings and state that determine how a table's rows are encoded as records.

@@ -53,13 +53,12 @@ impl<'a> ForeignRowCheck<'a> {
     /// task's. Only an exactly-once task has the position record that tells.
     pub(super) fn note_foreign_rows(
         &mut self,
-        topic: &str,
         table: &mut VerifiedTable,
     ) -> Result<(), Fault> {
         if table.tally.as_ref().is_some_and(|tally| tally.extra > 0)
             && self.task.delivery == Delivery::ExactlyOnce
             && !self.task.snapshot.delete_foreign_rows
-            && *self.foreign_records(topic)? == ForeignRecords::Anywhere
+            && *self.foreign_records(&table.topic)? == ForeignRecords::Anywhere
         {
             table.caveats.push(Caveat::ForeignRow);
         }

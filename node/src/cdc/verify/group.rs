@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use tidewire_cdc::checks::backfill::ComparisonMode;
 use tidewire_cdc::checks::verify::{Caveat, DifferingKey, KeyFilter};
 use tidewire_cdc::stream::snapshot::ChunkLimits;
 use tidewire_postgres::hypertables::has_compressed_chunks;
@@ -12,9 +13,10 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
 use super::heap::{self, HeapChunks};
-use super::target::{ComparisonWindow, TargetCluster};
+use super::run::{TableVerification, WAIT_INTERVAL, is_comparable};
+use super::table::VerifiedTable;
+use super::target::ComparisonWindow;
 use super::topic::TopicComparison;
-use super::{ComparisonMode, TableVerification, VerifiedTable, WAIT_INTERVAL, is_comparable};
 
 const WRITERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of tables whose definitions are read at once.
@@ -43,7 +45,6 @@ impl TableVerification<'_> {
     /// that prevented its comparison.
     pub(super) async fn compare<'a>(
         &mut self,
-        target: &TargetCluster<'_>,
         windows: &'a [ComparisonWindow],
         tables: impl IntoIterator<Item = &'a mut Vec<VerifiedTable>>,
         on_difference: DifferenceHandler<'_>,
@@ -61,12 +62,12 @@ impl TableVerification<'_> {
 
         self.wait_for_delivery().await?;
         let topics = group.iter_mut().map(|comparison| &mut comparison.topic).collect();
-        TopicComparison::read_all(topics, target, self.task, self.keys.get_mut(), &|activity| {
+        TopicComparison::read_all(topics, self.target, self.task, self.keys.get_mut(), &|activity| {
             self.verification.progress(activity)
         })?;
         group
             .into_iter()
-            .try_for_each(|comparison| self.finish_comparison(comparison, target, on_difference))
+            .try_for_each(|comparison| self.finish_comparison(comparison, on_difference))
     }
 
     /// Creates the comparison of one of `group_size` topics, with a collector for this
@@ -85,10 +86,11 @@ impl TableVerification<'_> {
             may_be_exclusive,
             group_size,
         );
+        let shows_keys = self.input.options.as_ref().is_some_and(|options| options.show_keys);
         topic.collector = match self.mode {
-            ComparisonMode::Verify if self.request.show_keys => topic.collector.showing_keys(),
+            ComparisonMode::Verify if shows_keys => topic.collector.showing_keys(),
             ComparisonMode::Verify => topic.collector,
-            ComparisonMode::Check => topic.collector.for_repair(),
+            ComparisonMode::Check | ComparisonMode::Scheduled => topic.collector.for_repair(),
             ComparisonMode::Repair => topic.collector.for_repair().restoring_values(),
         };
         if matches!(*self.keys.borrow(), KeyFilter::Listing(_)) {
@@ -145,7 +147,7 @@ impl TableVerification<'_> {
         // A small table has few rows anyway. A slice's limit on rows would leave only tables of one
         // page, and each other table takes a connection of its own.
         let limits = ChunkLimits { rows: ChunkLimits::default().rows, ..self.chunk_limits() };
-        let mut reader = TableReader::open(&self.source, &self.set.publication_names()).await?;
+        let mut reader = TableReader::open(self.source, &self.set.publication_names()).await?;
         for oids in unread.keys().copied().collect::<Vec<_>>().chunks(DEFINITIONS_MAX) {
             let writers = open_writers(reader.sql(), oids).await?;
             let mut tables = reader.find_small(oids, limits).await?;
@@ -210,12 +212,11 @@ impl TableVerification<'_> {
     fn finish_comparison(
         &self,
         comparison: Comparison<'_>,
-        target: &TargetCluster<'_>,
         on_difference: DifferenceHandler<'_>,
     ) -> Result<(), Fault> {
         let Comparison { topic, tables } = comparison;
         let is_trimmed = topic.has_expired_records;
-        let keeps_all_keys = is_trimmed && target.keeps_all_keys(&topic.window.topic)?;
+        let keeps_all_keys = is_trimmed && self.target.keeps_all_keys(&topic.window.topic)?;
         for table in tables.iter_mut() {
             // The topic lacks its first records, and its retention does not explain that.
             let is_deleted_early =

@@ -1,138 +1,128 @@
-//! Passes the results of `task verify` to the pipeline that stores the tables' verdicts.
+//! The requests that the comparison actor of a shard accepts.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use tidewire_cdc::checks::backfill::periodic::OBSERVATIONS;
-use tidewire_cdc::checks::verify::{TableEvidence, TableHistory};
-use tidewire_cdc::stream::tracker::TrackerMessage;
-use tidewire_cdc::tables::table_state::{Comparer, TableEvent};
-use tidewire_shared::{ShardId, TablePositions};
-use tokio::sync::mpsc;
+use tidewire_cdc::checks::backfill::{ComparisonMode, ComparisonRequest, TableOutcomes};
+use tidewire_cdc::replication::holder::SessionOwner;
+use tidewire_kafka::KafkaSettings;
+use tidewire_postgres::SourceConnector;
+use tidewire_proto::node::v1::VerifyStart;
+use tidewire_shared::{Fault, TableOid};
+use tokio::sync::{mpsc, oneshot};
 
-use super::table::VerifiedTable;
-use crate::cdc::backfill::TrackerLink;
-use crate::clock::wall_now;
-use crate::runtime::exit::PartResult;
-use crate::runtime::repeating::RepeatingPart;
+use super::KeyFile;
+use crate::cdc::backfill::{Backfills, TableStatus, TrackerLink};
+use crate::cdc::state::{OtherTasks, ShardContext};
+use crate::runtime::verification::{ComparisonClass, ComparisonQueue, ended};
 
-/// A verification waits if the differences of this many groups of tables are held back.
-const MAX_HELD_MESSAGES: usize = 64;
+pub(super) type RepairResult = Result<TableOutcomes<KeyFile>, Fault>;
 
-/// The running pipelines of this node. A work order has no other way to reach one.
-static PIPELINES: Mutex<BTreeMap<ShardId, PipelineInbox>> = Mutex::new(BTreeMap::new());
+pub(super) enum ComparisonCall {
+    /// A new pipeline has started.
+    Attach(Arc<PipelineAccess>),
+    Verify(VerifyOrder),
+    /// The comparison of a repair or a check, which stops once nobody waits for its result.
+    Repair(ComparisonRequest, oneshot::Sender<RepairResult>),
+}
 
+/// What comparisons need of a pipeline.
+pub(super) struct PipelineAccess {
+    pub(super) context: ShardContext,
+    pub(super) owner: SessionOwner,
+    pub(super) source: SourceConnector,
+    pub(super) target: KafkaSettings,
+    pub(super) other_tasks: OtherTasks,
+    pub(super) status: TableStatus,
+    pub(super) link: TrackerLink,
+}
+
+/// The leader's order for `task verify`.
+#[derive(Debug)]
+pub(crate) struct VerifyOrder {
+    /// The ID under which the leader polls the results.
+    pub(crate) id: u64,
+    pub(crate) options: VerifyOptions,
+    /// Receives whether the comparison has started.
+    pub(crate) reply: oneshot::Sender<Result<(), Fault>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct VerifyOptions {
+    /// The names of the tables to compare, or none for all.
+    pub(super) tables: Vec<String>,
+    pub(super) show_keys: bool,
+    /// The tables that wait to be published, or for their snapshot.
+    pub(super) pending_tables: Vec<TableOid>,
+    /// The topics that the task reports for its tables.
+    pub(super) table_topics: Vec<String>,
+}
+
+impl From<VerifyStart> for VerifyOptions {
+    fn from(order: VerifyStart) -> Self {
+        let request = order.request.unwrap_or_default();
+        Self {
+            tables: request.tables,
+            show_keys: request.show_keys,
+            pending_tables: order.pending_tables.into_iter().map(TableOid).collect(),
+            table_topics: order.table_topics,
+        }
+    }
+}
+
+/// The address of a shard's comparison actor. Once the shard has stopped, a request is dropped,
+/// which closes the channel for its result.
 #[derive(Clone)]
-struct PipelineInbox {
-    link: TrackerLink,
-    differences: mpsc::Sender<HeldMessage>,
+pub(crate) struct ShardComparisons {
+    pub(super) calls: mpsc::UnboundedSender<ComparisonCall>,
+    pub(super) queue: ComparisonQueue,
 }
 
-/// A message that waits until the pipeline has made this many observations of the catalog.
-struct HeldMessage {
-    observations: u64,
-    message: TrackerMessage,
-}
+impl ShardComparisons {
+    /// Lets the comparisons use the pipeline of `backfills` from now on.
+    pub(in crate::cdc) fn attach(&self, backfills: &Backfills, link: &TrackerLink) {
+        let Backfills { context, owner, source, target, other_tasks, status, .. } = backfills;
+        drop(self.calls.send(ComparisonCall::Attach(Arc::new(PipelineAccess {
+            context: context.clone(),
+            owner: owner.clone(),
+            source: source.clone(),
+            target: target.clone(),
+            other_tasks: other_tasks.clone(),
+            status: status.clone(),
+            link: link.clone(),
+        }))));
+    }
 
-/// Holds back the differences that `task verify` has found, until the task has looked for DDL and
-/// dead letters that explain them.
-pub(crate) struct RequestedDifferences {
-    inbox: PipelineInbox,
-    held: mpsc::Receiver<HeldMessage>,
-}
+    pub(crate) fn verify(&self, order: VerifyOrder) {
+        drop(self.calls.send(ComparisonCall::Verify(order)));
+    }
 
-impl RequestedDifferences {
-    /// Lets verifications reach the pipeline of a shard until it ends.
-    pub(crate) fn new(shard: ShardId, link: TrackerLink) -> Self {
-        let (differences, held) = mpsc::channel(MAX_HELD_MESSAGES);
-        let inbox = PipelineInbox { link, differences };
-        pipelines().insert(shard, inbox.clone());
-        Self { inbox, held }
+    /// Whether the comparison of a repair or a check could start without waiting for another task.
+    pub(in crate::cdc) fn can_repair(&self) -> bool {
+        self.queue.is_free(ComparisonClass::Repair)
+    }
+
+    pub(in crate::cdc) fn repair(&self, request: ComparisonRequest) -> RepairComparison {
+        let (reply, result) = oneshot::channel();
+        let tables = request.tables.keys().copied().collect();
+        let mode = request.mode;
+        drop(self.calls.send(ComparisonCall::Repair(request, reply)));
+        RepairComparison { tables, mode, result }
     }
 }
 
-impl RepeatingPart for RequestedDifferences {
-    async fn step(&mut self) -> PartResult {
-        let link = &mut self.inbox.link;
-        if let Some(HeldMessage { observations, message }) = self.held.recv().await {
-            link.wait_for_observations(observations).await;
-            link.send(message).await;
-        }
-        Ok(None)
-    }
+/// The comparison of a repair or a check. Dropping it stops the comparison.
+pub(crate) struct RepairComparison {
+    pub(crate) tables: Vec<TableOid>,
+    pub(crate) mode: ComparisonMode,
+    result: oneshot::Receiver<RepairResult>,
 }
 
-impl Drop for RequestedDifferences {
-    fn drop(&mut self) {
-        pipelines().retain(|_, inbox| !inbox.differences.same_channel(&self.inbox.differences));
-    }
-}
-
-fn pipelines() -> MutexGuard<'static, BTreeMap<ShardId, PipelineInbox>> {
-    PIPELINES.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Reports one verification to a pipeline. Nothing more is stored once that pipeline has ended.
-pub(super) struct VerdictWriter {
-    inbox: PipelineInbox,
-    comparer: Comparer,
-}
-
-impl VerdictWriter {
-    /// Returns `None` unless the shard runs on this node.
-    pub(super) fn of(shard: &ShardId, verification: u64) -> Option<Self> {
-        let inbox = pipelines().get(shard)?.clone();
-        Some(Self { inbox, comparer: Comparer::Request(verification) })
-    }
-
-    /// Returns the state of the task's tables.
-    pub(super) fn tables(&self) -> Arc<TablePositions> {
-        self.inbox.link.view().tables
-    }
-
-    /// Announces the comparison of `tables`, and gives them their history. Returns the state of the
-    /// task's tables.
-    pub(super) async fn begin(
-        &self,
-        tables: impl Iterator<Item = &mut VerifiedTable>,
-    ) -> Arc<TablePositions> {
-        let state = self.tables();
-        let mut events = Vec::new();
-        for table in tables {
-            table.history = TableHistory::of(&state, table.oid);
-            events.push((table.oid, TableEvent::ComparisonBegun(self.comparer, wall_now())));
-        }
-        self.send(TrackerMessage::Tables(events)).await;
-        state
-    }
-
-    /// Reports the results of `tables`, whose comparison began in this `state`.
-    pub(super) async fn end(
-        &self,
-        tables: impl Iterator<Item = &VerifiedTable>,
-        state: &TablePositions,
-    ) {
-        let mut differences = Vec::new();
-        let mut others = Vec::new();
-        for table in tables {
-            let finding = table.finding(&TableEvidence::default(), Some(state));
-            let events = if finding.is_difference() { &mut differences } else { &mut others };
-            let ended = TableEvent::ComparisonEnded(self.comparer, wall_now(), finding);
-            events.push((table.oid, ended));
-        }
-
-        self.send(TrackerMessage::Tables(others)).await;
-        if !differences.is_empty() {
-            let observations = self.inbox.link.view().observations + u64::from(OBSERVATIONS);
-            let message = TrackerMessage::Tables(differences);
-            drop(self.inbox.differences.send(HeldMessage { observations, message }).await);
-        }
-    }
-
-    async fn send(&self, message: TrackerMessage) {
-        tokio::select! {
-            () = self.inbox.link.send(message) => {}
-            () = self.inbox.differences.closed() => {}
+impl RepairComparison {
+    /// Returns the result once the comparison has finished.
+    pub(crate) fn try_result(&mut self) -> Option<RepairResult> {
+        match self.result.try_recv() {
+            Err(oneshot::error::TryRecvError::Empty) => None,
+            result => Some(result.unwrap_or_else(|_| Err(ended()))),
         }
     }
 }

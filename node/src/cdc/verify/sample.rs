@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 
 use tidewire_cdc::checks::backfill::LookupKey;
-use tidewire_cdc::checks::backfill::periodic::{MAX_RECORDS, TableFindings};
+use tidewire_cdc::checks::backfill::periodic::MAX_RECORDS;
 use tidewire_cdc::checks::verify::ranges::{
     PROBE_OFFSETS, newest_ranges, older_ranges, sample_offsets,
 };
@@ -16,9 +16,11 @@ use tidewire_shared::documents::spec::Managed;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
 use super::heap::RowSelection;
-use super::periodic::ScheduledRun;
-use super::repair::ended;
-use super::{TablesByTopic, VerifiedTable};
+use super::run::{TableResult, TableVerification, TablesByTopic};
+use super::table::VerifiedTable;
+use crate::runtime::verification::ended;
+
+type TableFindings = BTreeMap<TableOid, TableFinding>;
 
 /// The keys in some ranges of a topic, with the tables prepared to look them up.
 struct SampledKeys {
@@ -31,21 +33,26 @@ struct SampledKeys {
     has_only_inserts: bool,
 }
 
-impl ScheduledRun<'_> {
-    /// Returns the finding of each of a topic's `tables`. Fails only if the comparison is
-    /// cancelled.
+impl TableVerification<'_> {
+    /// Returns the result of each of a topic's `tables`. Fails only if the comparison is cancelled.
     pub(super) async fn sample(
         &mut self,
         topic: &str,
-        tables: &[VerifiedTable],
-    ) -> Result<TableFindings, Fault> {
+        tables: Vec<VerifiedTable>,
+    ) -> Result<Vec<TableResult>, Fault> {
         self.target.set_max_records(u64::MAX);
-        let result = Box::pin(self.try_to_sample(topic, tables)).await;
-        self.run.keys.take();
-        self.run.verification.check()?;
-        Ok(result.unwrap_or_else(|fault| {
-            tables.iter().map(|table| (table.oid, fault.clone().into())).collect()
-        }))
+        let result = Box::pin(self.try_to_sample(topic, &tables)).await;
+        self.keys.take();
+        self.verification.check()?;
+
+        let mut findings = match result {
+            Ok(findings) => findings,
+            Err(fault) => return Ok(TableResult::of_failure(tables.into_iter(), &fault)),
+        };
+        let results = tables.into_iter().filter_map(|table| {
+            findings.remove(&table.oid).map(|finding| TableResult::new(table, finding))
+        });
+        Ok(results.collect())
     }
 
     /// Compares the keys in the newest records of the topic, and also those in a random older range
@@ -109,7 +116,7 @@ impl ScheduledRun<'_> {
 
         let rest = ranges.iter().zip(logs).map(|(range, log)| log.end.abs_diff(range.start));
         let oids: Vec<_> = tables.iter().map(|table| table.oid).collect();
-        let sql = self.run.source.reconnect(&mut self.run.sql).await?;
+        let sql = self.source.reconnect(&mut self.sql).await?;
         if rest.sum::<u64>() > MAX_RECORDS && has_updates_or_deletes(sql, &oids).await? {
             return Ok(TableFindings::new());
         }
@@ -138,11 +145,13 @@ impl ScheduledRun<'_> {
         keys: &SampledKeys,
         ranges: &[Range<i64>],
     ) -> Result<TableFindings, Fault> {
-        self.run.keys.replace(KeyFilter::Only(keys.hashes.clone()));
-        let mut findings = Box::pin(self.compare(&mut keys.topic.clone(), Some(ranges))).await?;
+        self.keys.replace(KeyFilter::Only(keys.hashes.clone()));
+        let results = Box::pin(self.compare_once(keys.topic.clone(), Some(ranges))).await?;
+        let mut findings: TableFindings =
+            results.into_iter().map(|result| (result.table.oid, result.finding)).collect();
         for (table, finding) in &mut findings {
             match finding {
-                TableFinding::Agrees { coverage, stray_records } => {
+                TableFinding::Agrees { coverage, stray_records, .. } => {
                     *coverage = RowCoverage::Sample { keys: keys.counts[table], bytes: keys.bytes };
                     stray_records.take_if(|count| *count == 0);
                 }
@@ -164,15 +173,15 @@ impl ScheduledRun<'_> {
         let described = tables
             .iter()
             .map(|table| VerifiedTable { rows: RowSelection::Definition, ..table.clone() });
-        let mut listed: TablesByTopic = [(topic.to_owned(), described.collect())].into();
-        self.run.keys.replace(KeyFilter::Listing(KeyList::default()));
-        Box::pin(self.compare(&mut listed, Some(ranges))).await?;
-        let KeyFilter::Listing(list) = self.run.keys.take() else { return Err(ended()) };
+        let described: TablesByTopic = [(topic.to_owned(), described.collect())].into();
+        self.keys.replace(KeyFilter::Listing(KeyList::default()));
+        let listed = Box::pin(self.compare_once(described, Some(ranges))).await?;
+        let KeyFilter::Listing(list) = self.keys.take() else { return Err(ended()) };
 
         let mut hashes = HashSet::new();
         let mut counts = BTreeMap::new();
         let mut prepared = Vec::new();
-        for (table, listed) in tables.iter().zip(listed.into_values().flatten()) {
+        for (table, listed) in tables.iter().zip(listed.into_iter().map(|result| result.table)) {
             let (Some(index), Some(relation), None) =
                 (listed.index, &listed.relation, &listed.obstacle)
             else {
@@ -181,7 +190,7 @@ impl ScheduledRun<'_> {
             };
             let mut keys = Vec::new();
             for ((_, hash), locator) in list.locators.range((index, 0)..=(index, u128::MAX)) {
-                if let Some(key) = LookupKey::of_record(&self.input.task.format, relation, locator)
+                if let Some(key) = LookupKey::of_record(&self.task.format, relation, locator)
                 {
                     hashes.insert(*hash);
                     keys.push(key);
@@ -218,17 +227,17 @@ impl ScheduledRun<'_> {
         topic: &str,
         table: &VerifiedTable,
     ) -> Result<Option<RowDifferences>, Fault> {
-        let has_all_rows = self.input.task.source.publication == Managed::Managed
-            && self.input.set.rules.rule(&table.name).is_some_and(|rule| rule.filter.is_none());
+        let has_all_rows = self.task.source.publication == Managed::Managed
+            && self.set.rules.rule(&table.name).is_some_and(|rule| rule.filter.is_none());
         let estimate = self.estimate_rows([table].into_iter()).await?.remove(&table.oid);
         if !has_all_rows || estimate <= Some(self.possible_rows(topic, table)?) {
             return Ok(None);
         }
 
-        let sql = self.run.source.reconnect(&mut self.run.sql).await?;
+        let sql = self.source.reconnect(&mut self.sql).await?;
         let rows = count_rows(sql, table.oid, &table.name, i64::MAX.unsigned_abs()).await;
         let rows = rows.map_err(|fault| uncounted(table, fault))?;
-        self.run.wait_for_delivery().await?;
+        self.wait_for_delivery().await?;
         let missing = rows.saturating_sub(self.possible_rows(topic, table)?);
         Ok((missing > 0).then(|| RowDifferences {
             missing,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidewire_cdc::checks::backfill::ComparisonMode;
 use tidewire_cdc::checks::backfill::periodic::MAX_ROWS;
 use tidewire_cdc::checks::verify::EntryCollector;
 use tidewire_cdc::stream::snapshot::ChunkLimits;
@@ -11,10 +12,10 @@ use tidewire_shared::{Fault, FaultKind, ScanRange, counted};
 
 use super::encode::{RowEncoder, RowFormat};
 use super::heap::{HeapChunk, HeapChunks, HeapScan};
-use super::periodic::SLICE;
-use super::repair::{no_key, too_large};
+use super::run::{SLICE, TableVerification, WAIT_INTERVAL};
 use super::spill::EntrySpill;
-use super::{ComparisonMode, ComparisonWindow, TableVerification, VerifiedTable, WAIT_INTERVAL};
+use super::table::{VerifiedTable, no_key, too_large};
+use super::target::ComparisonWindow;
 use crate::runtime::verification::internal;
 
 impl TableVerification<'_> {
@@ -70,7 +71,7 @@ impl TableVerification<'_> {
             }
             match self.mode {
                 ComparisonMode::Repair if relation.key.is_empty() => return Err(no_key(name)),
-                ComparisonMode::Check if rows > MAX_ROWS => {
+                ComparisonMode::Check | ComparisonMode::Scheduled if rows > MAX_ROWS => {
                     table.is_too_large = true;
                     return Err(too_large(format!("table {name}"), MAX_ROWS, "rows"));
                 }

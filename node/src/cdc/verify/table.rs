@@ -9,16 +9,17 @@ use tidewire_cdc::tables::relation::Relation;
 use tidewire_cdc::tables::table_state::{TableFinding, VerdictDoubt};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::{Fault, Remedy, TableOid, TablePositions, TaskName};
+use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, TablePositions, TaskName};
 
 use super::heap::RowSelection;
-use super::repair::ended;
+use crate::runtime::verification::ended;
 
 /// A table to compare.
 #[derive(Clone)]
 pub(super) struct VerifiedTable {
     pub(super) name: TableName,
     pub(super) oid: TableOid,
+    pub(super) topic: String,
     pub(super) rows: RowSelection,
     /// The table's index in the collector, once it is added.
     pub(super) index: Option<usize>,
@@ -31,15 +32,15 @@ pub(super) struct VerifiedTable {
     pub(super) is_too_large: bool,
     /// The table as it was scanned.
     pub(super) relation: Option<Arc<Relation>>,
-    /// The table's history, which only the task's owner knows.
     pub(super) history: TableHistory,
 }
 
 impl VerifiedTable {
-    pub(super) fn new(name: TableName, oid: TableOid) -> Self {
+    pub(super) fn new(name: TableName, oid: TableOid, topic: String) -> Self {
         Self {
             name,
             oid,
+            topic,
             rows: RowSelection::All,
             index: None,
             tally: None,
@@ -97,14 +98,14 @@ impl VerifiedTable {
     }
 
     /// Returns the table's entry in the report of `task verify`.
-    pub(super) fn report(&self, topic: &str, task: &TaskName) -> pb::Comparison {
+    pub(super) fn report(&self, task: &TaskName) -> pb::Comparison {
         let reason = |message: &str, remedy: &Remedy| pb::InconclusiveReason {
             message: message.to_owned(),
             remedy: remedy.of_task(task).text().to_owned(),
         };
         let mut result = pb::Comparison {
             source: self.name.to_string(),
-            topic: topic.to_owned(),
+            topic: self.topic.clone(),
             verdict: pb::Verdict::Inconclusive.into(),
             reasons: self
                 .obstacle
@@ -150,4 +151,16 @@ fn mismatched_key(mismatch: Mismatch, key: String) -> pb::MismatchedKey {
         Mismatch::Unverified => "unverified",
     };
     pb::MismatchedKey { kind: kind.to_owned(), key }
+}
+
+pub(super) fn no_key(table: &TableName) -> Fault {
+    Fault::new(FaultKind::SourceState, format!("table {table}"), "has no key, which a repair needs")
+        .remedy("add a primary key or a unique index on NOT NULL columns")
+}
+
+pub(super) fn too_large(object: String, limit: u64, unit: &str) -> Fault {
+    let message = format!("has more than {limit} {unit}, so it is compared whole only on request");
+    let remedy =
+        Remedy::run("compare it, since a match removes warnings", "tidewire task verify <task>");
+    Fault::new(FaultKind::SourceState, object, message).remedy(remedy)
 }

@@ -14,7 +14,7 @@ use tidewire_kafka::{
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::repair::too_large;
+use super::table::too_large;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_WAIT: Duration = Duration::from_millis(200);
@@ -32,7 +32,7 @@ pub(super) struct TargetCluster<'a> {
     slice_records: usize,
     /// The most records that one read may return. Offsets do not bound them usefully, because those
     /// also count transaction markers and compacted records.
-    max_records: u64,
+    max_records: Cell<u64>,
     /// What the last read has returned.
     last_read: Cell<ReadTotals>,
 }
@@ -116,7 +116,7 @@ impl<'a> TargetCluster<'a> {
             settings,
             topics: KafkaAdmin::new(settings)?,
             slice_records: usize::MAX,
-            max_records: u64::MAX,
+            max_records: Cell::new(u64::MAX),
             last_read: Cell::default(),
         })
     }
@@ -126,14 +126,14 @@ impl<'a> TargetCluster<'a> {
     }
 
     /// Limits the records of each further read.
-    pub(super) fn set_max_records(&mut self, max_records: u64) {
-        self.max_records = max_records;
+    pub(super) fn set_max_records(&self, max_records: u64) {
+        self.max_records.set(max_records);
         self.last_read.set(ReadTotals::default());
     }
 
     /// Whether the last read was given up, because the topics have too many records.
     pub(super) fn has_exceeded_limit(&self) -> bool {
-        self.last_read.get().records > self.max_records
+        self.last_read.get().records > self.max_records.get()
     }
 
     /// Returns the size of the keys and values that the last read has returned.
@@ -219,7 +219,7 @@ impl<'a> TargetCluster<'a> {
 
             self.add_to_last_read(by_topic.values().flatten());
             if self.has_exceeded_limit() {
-                return Err(too_large(format!("topic {topic}"), self.max_records, "records"));
+                return Err(too_large(format!("topic {topic}"), self.max_records.get(), "records"));
             }
 
             for (index, records) in &by_topic {
@@ -275,7 +275,7 @@ fn unread_offsets(reader: &RangeReader) -> i64 {
 }
 
 /// Replaces the remedy of a denial, because the usual remedy names the rights that writing needs.
-fn explain_denial(fault: Fault) -> Fault {
+pub(super) fn explain_denial(fault: Fault) -> Fault {
     match fault.kind {
         FaultKind::TargetDenied => {
             fault.remedy("grant the task's user Describe and Read on its target topics")

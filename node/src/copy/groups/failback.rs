@@ -17,17 +17,17 @@ use tidewire_copy::{
 };
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::KafkaTask;
-use tidewire_shared::{ClusterId, Epoch, Fault, ShardId};
+use tidewire_shared::{ClusterId, Epoch, Fault, RetryClass, ShardId};
 
 use super::lookup::{OffsetLookup, TranslationClusters};
 use super::offsets::GroupOffsets;
 use super::requests::group_offset;
-use super::sync::error_text;
 use super::{READ_TIMEOUT, REQUEST_TIMEOUT};
 use crate::copy::clients::ClusterClient;
 use crate::copy::inspection::{InspectedTask, copy_spec, target_client};
 use crate::copy::maps::PartitionMaps;
 use crate::runtime::work_order::first_shard;
+use crate::task_log::format_fault;
 use crate::task_log::TaskLog;
 
 /// The source offset for each consumed target offset, by source partition.
@@ -204,4 +204,12 @@ fn return_group(
         }
     }
     Ok(warning)
+}
+
+/// Returns the task log line for a permanent error. Returns `None` for a transient error, which is
+/// just retried.
+fn error_text(fault: &Fault) -> Option<String> {
+    tracing::debug!(%fault, "could not synchronize consumer groups");
+    let context = "consumer group offsets are not being synchronized";
+    (fault.retry_class() == RetryClass::Permanent).then(|| format_fault(fault, context))
 }

@@ -11,7 +11,7 @@ use tidewire_copy::offset_map::{OffsetTranslation, TranslationPrecision};
 use tidewire_copy::{ConsumerGroup, GroupMembership, GroupPartition, PartitionKey};
 use tidewire_shared::documents::spec::SyncGroups;
 use tidewire_shared::errors::remedy::shell_word;
-use tidewire_shared::{Fault, FaultKind, MapPoint, Remedy, RetryClass};
+use tidewire_shared::{Fault, FaultKind, MapPoint, Remedy};
 
 use super::REQUEST_TIMEOUT;
 use super::lookup::{OffsetLookup, TranslationClusters, distribute, lookups_for};
@@ -20,7 +20,6 @@ use super::requests::GroupListing;
 use crate::copy::clients::ClusterClient;
 use crate::copy::maps::{MapStore, PartitionMaps};
 use crate::runtime::telemetry::ShardTelemetry;
-use crate::task_log;
 use crate::timing::TIMING;
 
 /// How often unchanged offsets are committed again. Brokers expire the offsets of an empty group
@@ -364,12 +363,4 @@ fn basis<T>(lookup: &OffsetLookup<'_, T>) -> TranslationBasis {
         last_pass: points.last().map(|point| point.pass),
         target_start: lookup.to_bounds.as_ref().map(|bounds| bounds.start),
     }
-}
-
-/// Returns the task log line for a permanent error. Returns `None` for a transient error, which is
-/// just retried.
-pub(super) fn error_text(fault: &Fault) -> Option<String> {
-    tracing::debug!(%fault, "could not synchronize consumer groups");
-    let context = "consumer group offsets are not being synchronized";
-    (fault.retry_class() == RetryClass::Permanent).then(|| task_log::format_fault(fault, context))
 }

@@ -1,4 +1,4 @@
-//! Decides when tables are compared under `snapshot.verifyInterval`, and when a result is final
+//! Decides when tables are compared under `snapshot.verifyInterval`
 //! (docs/adr/0065-compare-tables-on-a-schedule.md).
 
 mod statistics;
@@ -9,18 +9,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
-use tidewire_shared::{
-    Fault, MonotonicTime, ShardReport, TableOid, TablePositions, TableReport, WallTime,
-};
+use tidewire_shared::status::verdict::ComparisonIntervals;
+use tidewire_shared::{ShardReport, TableOid, TablePositions, TableReport, WallTime};
 
 pub use self::statistics::ChangeCounts;
-use super::{ComparedTable, ComparisonMode, ComparisonRequest};
+use super::{ComparisonMode, ComparisonRequest};
 use crate::checks::verify::TableHistory;
 use crate::stream::catalog::has_predecessor;
 use crate::stream::snapshot::TaskTable;
-use crate::tables::table_state::{TableFinding, VerdictDoubt};
 
 /// The maximum number of rows in a table that is compared whole without a request.
 pub const MAX_ROWS: u64 = 2_000_000;
@@ -37,17 +34,6 @@ const MAX_TABLES: usize = 1_000;
 /// The pause after a comparison, which limits the connections and commits that many small tables
 /// cause.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// How long a comparison may make no progress. The limit exists because the comparisons of the
-/// node's other tasks wait for this comparison.
-const MAX_WAIT: Duration = Duration::from_secs(600);
-/// By how much the wait of a table grows with each attempt that fails.
-const BACKOFF_FACTOR: u32 = 4;
-/// The number of observations of the catalog that must follow a difference before the difference is
-/// final. Two of these observations may have begun before the difference was found.
-pub const OBSERVATIONS: u32 = 3;
-
-/// The result for each table of a comparison.
-pub type TableFindings = BTreeMap<TableOid, TableFinding>;
 
 /// Whether a task has a backlog, or a snapshot or a repair that can run.
 #[must_use]
@@ -64,17 +50,15 @@ fn has_runnable_snapshot_or_repair(table: &TableReport) -> bool {
 pub struct ComparisonPlan<'a> {
     /// The published tables.
     pub tables: &'a [TaskTable],
-    /// The value of `snapshot.verifyInterval`.
-    pub interval: Duration,
-    /// How long a table waits after its first attempt that fails.
-    pub first_retry: Duration,
+    /// How long they wait.
+    pub intervals: ComparisonIntervals,
 }
 
 impl ComparisonPlan<'_> {
     /// Returns the pause between two comparisons.
     #[must_use]
     pub fn pause(&self) -> Duration {
-        (self.interval / 10).min(MAX_PAUSE)
+        (self.intervals.regular / 10).min(MAX_PAUSE)
     }
 
     /// Returns the tables that are due, by topic, beginning with the oldest attempt. Other tables
@@ -137,97 +121,20 @@ impl ComparisonPlan<'_> {
         let tables = self.tables.iter().filter(|table| chosen.contains(&table.oid)).map(|table| {
             let in_topic = by_topic[table.topic.as_str()].iter().copied();
             let has_predecessor = has_predecessor(state, table.oid, in_topic);
-            let history = TableHistory { has_predecessor, ..TableHistory::of(state, table.oid) };
-            (table.oid, ComparedTable { only_values: false, history })
+            (table.oid, TableHistory { has_predecessor, ..TableHistory::of(state, table.oid) })
         });
-        ComparisonRequest {
-            mode: ComparisonMode::Check,
-            tables: tables.collect(),
-            doubtful_tables: Vec::new(),
-            first_offsets: PartitionOffsets::new(),
-        }
+        ComparisonRequest::whole(ComparisonMode::Scheduled, tables)
     }
 
-    /// Returns the time between a table's last attempt and its next. That is the interval, unless
-    /// attempts have failed or not ended. The wait then starts at `first_retry`, and grows with
-    /// each such attempt up to the interval.
+    /// Returns the time between a table's last attempt and its next. A signal, or an attempt that
+    /// has not ended, shortens it to a few minutes, or to the duration of a slower comparison.
     fn wait(&self, state: &TablePositions, table: TableOid) -> Duration {
-        match state.comparison(table).map_or(0, |comparison| comparison.unfinished_attempts) {
-            0 => self.interval,
-            attempts => {
-                let factor = BACKOFF_FACTOR.saturating_pow(attempts - 1);
-                self.first_retry.saturating_mul(factor).min(self.interval)
-            }
+        let Some(last) = state.comparison(table) else { return self.intervals.regular };
+        let wait = self.intervals.after_failures(last.failed_attempts);
+        if !last.is_suspected && !last.is_attempt_valid {
+            return wait;
         }
-    }
-}
-
-/// A comparison that has begun. It can outlive its pipeline.
-#[derive(Debug)]
-pub struct ComparisonAttempt {
-    tables: BTreeSet<TableOid>,
-    /// When the comparison was last seen running while the task was not busy.
-    worked_at: MonotonicTime,
-    findings: Option<TableFindings>,
-    /// The pipeline's count of catalog observations at the last call of `poll` or `finish`.
-    observations: u64,
-    awaited_observations: u32,
-}
-
-impl ComparisonAttempt {
-    /// Creates the state of a comparison that starts at `now`.
-    #[must_use]
-    pub fn new(request: &ComparisonRequest, now: MonotonicTime) -> Self {
-        let tables = request.tables.keys().copied().collect();
-        Self { tables, worked_at: now, findings: None, observations: 0, awaited_observations: 0 }
-    }
-
-    /// The tables that this comparison covers.
-    #[must_use]
-    pub fn tables(&self) -> &BTreeSet<TableOid> {
-        &self.tables
-    }
-
-    /// Stores the result of the comparison. A difference becomes final only after the task has
-    /// looked for DDL and dead letters that explain the difference.
-    pub fn finish(&mut self, result: Result<TableFindings, Fault>, observations: u64) {
-        let findings = result.unwrap_or_else(|fault| {
-            self.failed(VerdictDoubt::new(fault.to_string(), fault.remedy))
-        });
-        if findings.values().any(TableFinding::is_difference) {
-            self.awaited_observations = OBSERVATIONS;
-        }
-        self.observations = observations;
-        self.findings = Some(findings);
-    }
-
-    /// Returns the findings once they are final. Each pipeline counts its `observations` from 0.
-    pub fn poll(
-        &mut self,
-        now: MonotonicTime,
-        is_busy: bool,
-        observations: u64,
-    ) -> Option<TableFindings> {
-        // A count that has returned to 0 shows a new pipeline, which has observed nothing yet.
-        if observations != self.observations && observations > 0 {
-            self.awaited_observations = self.awaited_observations.saturating_sub(1);
-        }
-        self.observations = observations;
-
-        let reason = match self.findings {
-            Some(_) if self.awaited_observations == 0 => return self.findings.take(),
-            Some(_) => "the task could not check the table for schema changes",
-            None if is_busy => "the task was busy with a backlog, a snapshot or a repair",
-            None => {
-                self.worked_at = now;
-                return None;
-            }
-        };
-        (now.since(self.worked_at) >= MAX_WAIT)
-            .then(|| self.failed(VerdictDoubt::unfinished(reason)))
-    }
-
-    fn failed(&self, doubt: VerdictDoubt) -> TableFindings {
-        self.tables.iter().map(|table| (*table, TableFinding::Failed(doubt.clone()))).collect()
+        let duration = Duration::from_millis(last.duration_ms);
+        self.intervals.after_signal(last.recent_attempts).max(duration).min(wait)
     }
 }

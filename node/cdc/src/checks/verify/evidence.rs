@@ -83,6 +83,7 @@ impl TableEvidence {
         TableFinding::Agrees {
             coverage,
             stray_records: Some(if is_shared { 0 } else { tally.stray_records }),
+            repeated_rows: tally.max_surplus,
         }
     }
 }

@@ -360,6 +360,15 @@ impl BucketFold {
         let tallies = self.collected.tables.drain(..).map(|mut table| {
             table.tally.caveats.extend(unreadable);
             table.tally.stray_records = self.collected.stray_records;
+            if table.key.is_empty() {
+                table.tally.max_surplus.get_or_insert(0);
+            }
+            // Only a snapshot or a rewind repeats rows, and there has been none since the number in
+            // the history was counted.
+            let known = table.history.repeated_rows.unwrap_or(u64::MAX);
+            let unexplained = table.tally.surplus.saturating_sub(known);
+            table.tally.unverified -= unexplained;
+            table.tally.extra += unexplained;
             table.tally
         });
         Some(tallies.collect())
@@ -583,16 +592,20 @@ impl Keyless {
     }
 
     /// Adds the missing and the surplus copies of the row to `tally`. Snapshots and replays repeat
-    /// rows, so a surplus proves a difference only for a row that is absent from the source and was
-    /// never deleted.
+    /// rows, so a surplus by itself proves a difference only for a row that is absent from the source
+    /// and was never deleted.
     fn count(&self, tally: &mut TableTally) {
         let missing = self.source.saturating_sub(self.before_window + self.inserted_in_window);
         let copies = self.before_window.max(self.is_under_former_key.into());
         let surplus = copies.saturating_sub(self.deleted_in_window + self.source);
-        let is_extra = self.source == 0 && !self.ever_deleted;
-        let kind = if is_extra { Mismatch::Extra } else { Mismatch::Unverified };
         tally.count(Mismatch::Missing, missing, String::new());
-        tally.count(kind, surplus, String::new());
+        if self.source == 0 && !self.ever_deleted {
+            return tally.count(Mismatch::Extra, surplus, String::new());
+        }
+        tally.count(Mismatch::Unverified, surplus, String::new());
+        tally.surplus += surplus;
+        let max_surplus = (copies + self.inserted_in_window).saturating_sub(self.source);
+        *tally.max_surplus.get_or_insert(0) += max_surplus;
     }
 }
 

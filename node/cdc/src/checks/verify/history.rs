@@ -16,17 +16,19 @@ pub struct TableHistory {
     pub has_new_rule: bool,
     /// Whether the topic has deleted records that its retention should have kept.
     pub has_deleted_records: bool,
+    /// For a table without a key, the most copies of rows that its topic may have in excess.
+    pub repeated_rows: Option<u64>,
 }
 
 impl TableHistory {
     /// Returns the facts that every kind of comparison needs.
     #[must_use]
     pub fn of(tables: &TablePositions, table: TableOid) -> Self {
+        let state = tables.comparison(table);
         Self {
             has_new_rule: tables.has_drift(table, DriftCause::RuleChanged),
-            has_deleted_records: tables
-                .comparison(table)
-                .is_some_and(|state| state.has_deleted_records),
+            has_deleted_records: state.is_some_and(|state| state.has_deleted_records),
+            repeated_rows: state.and_then(|state| state.repeated_rows),
             ..Self::default()
         }
     }

@@ -201,6 +201,12 @@ pub struct TableTally {
     pub different: u64,
     /// See [`Mismatch::Unverified`].
     pub unverified: u64,
+    /// For a table without a key, the copies of its rows that the topic has in excess. They count
+    /// as unverified.
+    pub surplus: u64,
+    /// The most that this number can be, given the changes during the comparison. `None` if the
+    /// table has a key.
+    pub max_surplus: Option<u64>,
     /// The records of the topic that are not in the task's format, and so belong to no table.
     pub stray_records: u64,
     /// The unverified rows that cannot be encoded, or whose records cannot be parsed.

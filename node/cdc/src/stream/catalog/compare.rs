@@ -118,8 +118,16 @@ impl ObservedTable {
     }
 
     /// Returns a warning if the table may have been truncated or rewritten since `entry` was
-    /// written. Both give the table or a partition a new `relfilenode`.
+    /// written. Both give the table or a partition a new `relfilenode`. A truncate that was
+    /// delivered needs no warning, unless its transaction or a later one has altered the table.
     fn rewrite_warning(&self, entry: &CatalogEntry) -> Option<&'static str> {
+        if entry.truncated_by.is_some()
+            && self.storage.altered_by == entry.truncated_by
+            && self.storage.columns_altered_by != entry.truncated_by
+        {
+            return None;
+        }
+
         let is_altered = entry
             .first_xid
             .zip(self.storage.altered_by)

@@ -38,6 +38,8 @@ pub struct CatalogObservation {
     pub dropped_schemas: Vec<u32>,
     /// The tables whose topics have lost records.
     pub lost_records: Vec<TableOid>,
+    /// The tables that have a signal, each with whether its topic has deleted records too early.
+    pub suspected: BTreeMap<TableOid, bool>,
     /// The tables that have dead letters, each with the reason for its first dead letter, if known.
     pub rejected: BTreeMap<TableOid, Option<String>>,
 }

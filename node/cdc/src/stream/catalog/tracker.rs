@@ -184,6 +184,11 @@ impl CatalogTracker {
         }
     }
 
+    /// Records that transaction `xid` has a truncate that was delivered.
+    pub(crate) fn note_truncate(&mut self, table: TableOid, xid: Xid) {
+        self.changed_by.insert(table, xid);
+    }
+
     /// Records that transaction `xid` has a row in this partition.
     pub(crate) fn note_partition(
         &mut self,

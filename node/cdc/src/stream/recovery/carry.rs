@@ -120,6 +120,7 @@ fn carried_entry(before: &CatalogEntry, table: &SourceTable) -> CatalogEntry {
         hidden: renumber_hidden(before, table),
         definition: None,
         first_xid: None,
+        truncated_by: None,
         occupied: BTreeSet::new(),
         former_partitions: Vec::new(),
         // The table in the new database may have its columns in another order.

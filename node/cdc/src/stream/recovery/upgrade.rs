@@ -62,6 +62,7 @@ fn without_transaction_ids(before: &TablePositions) -> TablePositions {
     let mut tables = before.clone();
     for entry in Arc::make_mut(&mut tables.catalog).values_mut().map(Arc::make_mut) {
         entry.first_xid = None;
+        entry.truncated_by = None;
         if let Some(definition) = &mut entry.definition {
             definition.attached_by.clear();
         }

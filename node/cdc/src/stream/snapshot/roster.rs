@@ -112,6 +112,12 @@ impl TableRoster<'_> {
         for (oid, _) in before.joining.iter().filter(|(_, lsn)| has_passed(**lsn, position.lsn)) {
             state.apply(*oid, TableEvent::Joined { has_rows: false, reconnect_lsn: None });
         }
+        // A failover of the source can have lost the truncate, whose deletes are durable.
+        for (oid, _) in before.catalog.iter().filter(|(_, entry)| entry.is_truncating) {
+            let message = "was truncated, and the task restarted while it wrote the deletes";
+            state.apply(*oid, TableEvent::TruncatePassed(None));
+            state.apply(*oid, TableEvent::Drifted(DriftCause::Rewritten, message));
+        }
         Arc::clone(state.stored())
     }
 

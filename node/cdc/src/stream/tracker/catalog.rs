@@ -46,12 +46,16 @@ impl TableTracker {
         let gone = std::mem::take(&mut observation.gone);
         self.states.forget_restrictions(&observation.dropped_restricted);
         self.states.forget_schemas(&observation.dropped_schemas);
+        for (table, has_deleted_records) in std::mem::take(&mut observation.suspected) {
+            self.apply(table, TableEvent::Suspected { has_deleted_records });
+        }
         for (table, drift) in self.observations.apply(observation, &mut self.states) {
             self.raise(table, drift.cause, &drift.message);
         }
         for table in gone {
             self.apply(table, TableEvent::Forgotten);
         }
+        self.states.note_observation();
     }
 
     /// Records that transaction `xid` has a row with this layout. Returns the previous layout.
@@ -104,14 +108,28 @@ impl TableTracker {
         self.observations.note_partition(table, partition, xid, &mut self.states);
     }
 
-    /// Records a truncate in the stream. Even a truncate that is delivered raises a warning,
-    /// because it can conceal a rewrite of the table's new file.
-    pub(crate) fn note_truncate(&mut self, table: TableOid, operations: Operations) {
+    /// Records that transaction `xid` has truncated a table. `has_deletes` is whether deletes have
+    /// been written for that. The table gets a warning if the topic may keep rows, or if a running
+    /// snapshot or repair may write them again.
+    pub(crate) fn note_truncate(
+        &mut self,
+        table: TableOid,
+        operations: Operations,
+        xid: Xid,
+        has_deletes: bool,
+    ) {
         self.rounds.discard(table);
         if self.states.is_folding(table) {
             self.apply(table, TableEvent::ScanDiscarded);
         }
-        if operations.delete && self.states.has_records(table) {
+
+        let has_records = self.states.has_records(table);
+        let is_delivered = (has_deletes || operations.truncate || !has_records)
+            && !self.states.awaits_rows(table);
+        self.apply(table, TableEvent::TruncatePassed(is_delivered.then_some(xid)));
+        if is_delivered {
+            self.observations.note_truncate(table, xid);
+        } else if operations.delete && has_records {
             let message = if operations.truncate {
                 "was truncated"
             } else {

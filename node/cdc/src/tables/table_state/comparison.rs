@@ -2,57 +2,63 @@
 //! from it. A result counts only if no truncate, snapshot, repair or warning has interrupted the
 //! comparison.
 
+use std::time::Duration;
+
 use tidewire_shared::positions::table_catalog::ComparisonState;
-use tidewire_shared::status::verdict::MAX_FAILED_COMPARISONS;
+use tidewire_shared::status::verdict::{MAX_FAILED_COMPARISONS, RECENT_COMPARISON_AGE};
 use tidewire_shared::{
     DriftCause, Remedy, Repair, Resolution, TableOid, TopicVerdict, VerdictKind, WallTime, counted,
+    whole_millis,
 };
 
 use super::TableStates;
 use super::finding::{Comparer, RowCoverage, RowDifferences, TableFinding, VerdictDoubt};
 
-const INTERRUPTED: &str = "a restart, a truncate, a repair or a warning interrupted the comparison";
+/// The number of observations of the catalog that must follow a difference before it counts as
+/// unexplained. Two of these observations may have begun before the difference was found.
+const OBSERVATIONS: u32 = 3;
 
 impl TableStates {
     pub(super) fn begin_comparison(&mut self, table: TableOid, comparer: Comparer, now: WallTime) {
         match comparer {
-            Comparer::Schedule => self.begin_attempt(table, now),
+            Comparer::Schedule => self.edit_comparison(table, |state| {
+                let is_recent =
+                    since_attempt(state, now).is_some_and(|age| age < RECENT_COMPARISON_AGE);
+                state.recent_attempts =
+                    if is_recent { state.recent_attempts.saturating_add(1) } else { 0 };
+                state.attempted_at_ms = Some(now.as_millis());
+                state.is_attempt_valid = true;
+                state.is_suspected = false;
+            }),
             Comparer::Check => {
                 self.checks.insert(table);
             }
             Comparer::Request(id) => {
-                self.requests.insert(table, id);
+                self.edit_comparison(table, |state| state.request_id = Some(id))
             }
         }
     }
 
-    /// Counts a scheduled attempt as unfinished in advance, because a restart may keep it from
-    /// ending.
-    fn begin_attempt(&mut self, table: TableOid, now: WallTime) {
-        let keeps_restarting = self.comparison(table).is_some_and(|state| {
-            state.is_attempt_valid && state.unfinished_attempts >= MAX_FAILED_COMPARISONS
-        });
-        if keeps_restarting {
-            self.note_doubt(table, now, VerdictDoubt::unfinished(INTERRUPTED));
-        }
-        self.edit_comparison(table, |state| {
-            state.attempted_at_ms = Some(now.as_millis());
-            state.unfinished_attempts = state.unfinished_attempts.saturating_add(1);
-            state.is_attempt_valid = true;
-        });
-    }
-
-    /// Discards the results of the table's running comparisons.
-    pub(super) fn interrupt_comparisons(&mut self, table: TableOid) {
+    /// Discards the results of the table's running comparisons. A scheduled one is repeated.
+    fn interrupt_comparisons(&mut self, table: TableOid) {
         self.checks.remove(&table);
-        self.requests.remove(&table);
-        if self.comparison(table).is_some_and(|state| state.is_attempt_valid) {
-            self.edit_comparison(table, |state| state.is_attempt_valid = false);
+        if self.comparison(table).is_some() {
+            self.edit_comparison(table, |state| {
+                state.request_id = None;
+                state.is_suspected |= std::mem::take(&mut state.is_attempt_valid);
+            });
         }
     }
 
-    /// Applies the finding of a comparison. Ignores a check or a request that has been interrupted,
-    /// which is then no longer listed as running.
+    /// Notes an event after which the topic may differ from what the comparisons have read so far.
+    pub(super) fn outdate_comparisons(&mut self, table: TableOid) {
+        self.interrupt_comparisons(table);
+        if self.comparison(table).is_some() {
+            self.edit_comparison(table, |state| state.repeated_rows = None);
+        }
+    }
+
+    /// Applies the finding of a comparison, unless that has been interrupted.
     pub(super) fn end_comparison(
         &mut self,
         table: TableOid,
@@ -61,29 +67,34 @@ impl TableStates {
         finding: TableFinding,
     ) {
         let finding = match comparer {
-            Comparer::Schedule => self.end_attempt(table, now, finding),
             Comparer::Check if self.checks.contains(&table) => {
                 self.checks.remove(&table);
                 self.edit_existing(table, |entry| entry.is_checked = true);
                 finding
             }
-            Comparer::Request(id) if self.requests.get(&table) == Some(&id) => {
-                self.requests.remove(&table);
-                // Only the schedule confirms a difference, and looks for earlier writers.
-                if finding.is_difference() {
-                    self.suspect(table, false);
-                }
+            Comparer::Schedule if comparer.is_stored(self, table) => {
+                self.end_attempt(table, now, finding)
+            }
+            Comparer::Request(_) if comparer.is_stored(self, table) => {
+                self.edit_comparison(table, |state| {
+                    state.request_id = None;
+                    // Only the schedule finds out whether extra rows predate the task.
+                    state.is_suspected |= finding.is_difference();
+                });
                 finding
             }
-            Comparer::Check | Comparer::Request(_) => return,
+            Comparer::Check | Comparer::Schedule | Comparer::Request(_) => return,
         };
 
         match finding {
-            TableFinding::Agrees { coverage, stray_records } => {
+            TableFinding::Agrees { coverage, stray_records, repeated_rows } => {
                 self.note_agreement(table, now, coverage);
                 if let Some(count) = stray_records {
                     self.note_stray_records(table, count);
                 }
+                self.edit_comparison(table, |state| {
+                    state.repeated_rows = repeated_rows.into_iter().chain(state.repeated_rows).min();
+                });
             }
             TableFinding::Differs(differences) => self.note_differences(table, now, differences),
             TableFinding::Inconclusive(doubt) => self.note_doubt(table, now, doubt),
@@ -91,28 +102,22 @@ impl TableStates {
         }
     }
 
-    /// Ends a scheduled attempt, and returns the finding that counts. An interrupted attempt counts
-    /// as failed, and [`MAX_FAILED_COMPARISONS`] failures in a row count as inconclusive.
-    fn end_attempt(
-        &mut self,
-        table: TableOid,
-        now: WallTime,
-        mut finding: TableFinding,
-    ) -> TableFinding {
-        let state = self.comparison(table).cloned().unwrap_or_default();
-        if !state.is_attempt_valid {
-            finding = TableFinding::Failed(VerdictDoubt::unfinished(INTERRUPTED));
-        }
+    /// Ends a scheduled attempt, and returns the finding that counts. [`MAX_FAILED_COMPARISONS`]
+    /// failures in a row count as inconclusive.
+    fn end_attempt(&mut self, table: TableOid, now: WallTime, finding: TableFinding) -> TableFinding {
+        let failures = match (&finding, self.comparison(table)) {
+            (TableFinding::Failed(_), Some(state)) => state.failed_attempts.saturating_add(1),
+            _ => 0,
+        };
         self.edit_comparison(table, |state| {
             state.is_attempt_valid = false;
+            state.duration_ms = since_attempt(state, now).map_or(0, whole_millis);
             state.attempted_at_ms = Some(now.as_millis());
-            if !matches!(finding, TableFinding::Failed(_)) {
-                state.unfinished_attempts = 0;
-            }
+            state.failed_attempts = failures;
         });
 
         match finding {
-            TableFinding::Failed(doubt) if state.unfinished_attempts >= MAX_FAILED_COMPARISONS => {
+            TableFinding::Failed(doubt) if failures >= MAX_FAILED_COMPARISONS => {
                 TableFinding::Inconclusive(doubt)
             }
             finding => finding,
@@ -168,24 +173,17 @@ impl TableStates {
         }
     }
 
-    /// Records the verdict that the topic differs. Raises a warning, unless an existing warning
-    /// explains the difference or its cause is known.
+    /// Records the verdict that the topic differs. Unless a warning explains the difference or its
+    /// cause is known, the table then waits for an explanation.
     fn note_differences(&mut self, table: TableOid, now: WallTime, differences: RowDifferences) {
         let state = self.comparison(table).cloned().unwrap_or_default();
-        let rows = differences.describe();
-        let mut verdict = TopicVerdict::new(
-            VerdictKind::Differs,
-            now.as_millis(),
-            format!("the topic has {rows}"),
-        );
-        let mut cause = "with no known cause";
+        let reason = format!("the topic has {}", differences.describe());
+        let mut verdict = TopicVerdict::new(VerdictKind::Differs, now.as_millis(), reason);
         if differences.has_earlier_rows {
-            cause = "and the records of extra rows predate the task";
+            verdict.reason += " (the records of extra rows predate the task)";
             verdict.remedy = Remedy::apply(
                 "if no consumer needs the rows of earlier writers, set snapshot.deleteForeignRows: true",
             );
-        } else if state.has_deleted_records {
-            cause = "after records were deleted before their retention had passed";
         } else if let Some(earlier) = &state.verdict
             && earlier.kind == VerdictKind::Differs
             && differences.extra > 0
@@ -200,12 +198,43 @@ impl TableStates {
                 verdict.is_accepted = true;
             }
             None => {
-                let message = format!("a comparison with its topic found {rows}, {cause}");
-                self.raise(table, DriftCause::Unexplained, &message);
-                self.edit_existing(table, |entry| entry.is_checked = true);
+                // A comparison that began before the difference arose can still find a match.
+                self.interrupt_comparisons(table);
+                if !self.differs(table) {
+                    self.awaited_observations.insert(table, OBSERVATIONS);
+                }
             }
         }
         self.set_verdict(table, verdict);
+    }
+
+    /// Notes that an observation of the catalog has taken effect, and warns of each difference for
+    /// which the task has looked for DDL and dead letters in vain. After a restart, the first
+    /// observation suffices.
+    pub fn note_observation(&mut self) {
+        self.awaited_observations.retain(|_, remaining| {
+            *remaining -= 1;
+            *remaining > 0
+        });
+        let unexplained = self.known.keys().copied().filter(|table| {
+            self.differs(*table)
+                && !self.may_differ(*table)
+                && !self.awaits_rows(*table)
+                && !self.awaited_observations.contains_key(table)
+        });
+
+        for table in unexplained.collect::<Vec<_>>() {
+            let state = self.comparison(table).cloned().unwrap_or_default();
+            let cause = if state.has_deleted_records {
+                "after records were deleted before their retention had passed"
+            } else {
+                "with no known cause"
+            };
+            let reason = state.verdict.unwrap_or_default().reason;
+            let message = format!("a comparison found that {reason}, {cause}");
+            self.raise(table, DriftCause::Unexplained, &message);
+            self.edit_existing(table, |entry| entry.is_checked = true);
+        }
     }
 
     fn note_doubt(&mut self, table: TableOid, now: WallTime, doubt: VerdictDoubt) {
@@ -242,15 +271,15 @@ impl TableStates {
         }
     }
 
-    /// Makes a scheduled comparison due at once. `has_deleted_records` is whether the topic has
-    /// deleted records that its retention should have kept.
+    /// Makes a scheduled comparison due before its turn. `has_deleted_records` is whether the topic
+    /// has deleted records that its retention should have kept.
     pub(super) fn suspect(&mut self, table: TableOid, has_deleted_records: bool) {
         // A running comparison would take the deletion for retention.
         if has_deleted_records {
             self.interrupt_comparisons(table);
         }
         self.edit_comparison(table, |state| {
-            state.attempted_at_ms = None;
+            state.is_suspected = true;
             state.has_deleted_records |= has_deleted_records;
             state.accepts_difference &= !has_deleted_records;
         });
@@ -292,6 +321,11 @@ impl TableStates {
     ) {
         self.edit_existing(table, |entry| change(entry.comparison.get_or_insert_default()));
     }
+}
+
+/// Returns the time since the last scheduled attempt began or ended, if there is one.
+fn since_attempt(state: &ComparisonState, now: WallTime) -> Option<Duration> {
+    state.attempted_at_ms.map(|at_ms| now.since(WallTime::from_millis(at_ms)))
 }
 
 /// Records that the topic is known to have all rows of its table.

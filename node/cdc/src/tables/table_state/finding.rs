@@ -1,7 +1,7 @@
 //! What a comparison has found out about one table.
 
 use tidewire_shared::positions::table_catalog::ComparisonState;
-use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass, counted};
+use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass, TableOid, TablePositions, counted};
 
 /// Why the topic of some formats keeps a row under its former key.
 pub(crate) const HIDDEN_KEY_CHANGES: &str =
@@ -10,12 +10,25 @@ pub(crate) const HIDDEN_KEY_CHANGES: &str =
 /// Who compares a table with its topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Comparer {
-    /// The schedule of `snapshot.verifyInterval`. Its comparisons outlast a restart.
+    /// The schedule of `snapshot.verifyInterval`.
     Schedule,
     /// The check that follows a warning.
     Check,
     /// The `task verify` with this ID.
     Request(u64),
+}
+
+impl Comparer {
+    /// Whether `tables` has a running comparison of `table` by this comparer, which therefore
+    /// outlasts a restart. A check is not stored, but repeated.
+    #[must_use]
+    pub fn is_stored(self, tables: &TablePositions, table: TableOid) -> bool {
+        tables.comparison(table).is_some_and(|state| match self {
+            Self::Schedule => state.is_attempt_valid,
+            Self::Check => false,
+            Self::Request(id) => state.request_id == Some(id),
+        })
+    }
 }
 
 /// The result of a comparison for one table.
@@ -27,6 +40,8 @@ pub enum TableFinding {
         coverage: RowCoverage,
         /// The records of the topic that are not in the task's format, if their number is known.
         stray_records: Option<u64>,
+        /// For a table without a key, the most copies of rows that the topic has in excess.
+        repeated_rows: Option<u64>,
     },
     /// The topic differs from the table.
     Differs(RowDifferences),
@@ -121,7 +136,7 @@ impl TableFinding {
     #[must_use]
     pub const fn all_match(rows: u64) -> Self {
         let coverage = RowCoverage::All { rows, has_expired_records: false };
-        Self::Agrees { coverage, stray_records: None }
+        Self::Agrees { coverage, stray_records: None, repeated_rows: None }
     }
 
     /// Adds the finding of another part of a sample that has shown no difference so far. The sizes

@@ -178,7 +178,7 @@ impl TableStates {
             return false;
         }
         self.edit(table, |entry| entry.held_columns = columns);
-        self.interrupt_comparisons(table);
+        self.outdate_comparisons(table);
         true
     }
 }

@@ -30,8 +30,10 @@ impl TableStates {
             self.edit_existing(table, |entry| entry.truncate_offsets.clear());
         }
 
-        self.interrupt_comparisons(table);
-        if cause != DriftCause::Unexplained && !self.differs(table) {
+        if cause != DriftCause::Unexplained {
+            self.outdate_comparisons(table);
+        }
+        if !self.differs(table) {
             self.outdate_verdict(table);
         }
         let is_new = !self.has_drift(table, cause);
@@ -136,8 +138,7 @@ impl TableStates {
             self.edit_changelog(table, |changelog| changelog.is_broken = true);
         }
 
-        if self.incomplete.contains(&table) || self.drift(table).any(DriftCause::implies_difference)
-        {
+        if self.incomplete.contains(&table) || self.may_differ(table) || self.differs(table) {
             self.edit_comparison(table, |state| state.accepts_difference = true);
         }
 
@@ -221,31 +222,37 @@ impl TableStates {
         if self.has_drift(table, cause) {
             return;
         }
-        if cause.implies_difference() {
-            self.interrupt_comparisons(table);
+        if cause.implies_difference() && cause != DriftCause::Unexplained {
+            self.outdate_comparisons(table);
         }
         self.new_warnings.push((table, message.to_owned()));
         self.edit(table, |entry| entry.drift.push(Drift { cause, message: message.to_owned() }));
     }
 
     /// Removes the warnings whose cause `is_resolved`. A verdict of a difference becomes outdated
-    /// once no remaining warning implies a difference.
+    /// with the last warning that implies a difference.
     pub(super) fn remove_warnings(
         &mut self,
         table: TableOid,
         is_resolved: impl Fn(DriftCause) -> bool,
     ) {
+        let could_differ = self.may_differ(table);
         self.edit_existing(table, |entry| {
             entry.drift.retain(|warning| !is_resolved(warning.cause));
             entry.has_unmasked_records &= !is_resolved(DriftCause::RuleChanged);
         });
-        if self.differs(table) && !self.drift(table).any(DriftCause::implies_difference) {
+        if could_differ && !self.may_differ(table) && self.differs(table) {
             self.outdate_verdict(table);
         }
     }
 
+    /// Whether the table has a warning that implies a difference.
+    pub(super) fn may_differ(&self, table: TableOid) -> bool {
+        self.drift(table).any(DriftCause::implies_difference)
+    }
+
     /// Whether the table's verdict is a difference that nobody has accepted.
-    fn differs(&self, table: TableOid) -> bool {
+    pub(super) fn differs(&self, table: TableOid) -> bool {
         self.verdict(table)
             .is_some_and(|verdict| verdict.kind == VerdictKind::Differs && !verdict.is_accepted)
     }

@@ -174,6 +174,8 @@ pub struct StorageFacts {
     pub composite_columns: BTreeMap<String, String>,
     /// The newest transaction that altered a column or its enum, or replaced a file.
     pub altered_by: Option<Xid>,
+    /// The newest such transaction of the table itself, if that has altered a column.
+    pub columns_altered_by: Option<Xid>,
 }
 
 /// The schema in which TimescaleDB creates chunks by default.

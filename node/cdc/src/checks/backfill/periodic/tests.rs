@@ -10,17 +10,17 @@ use crate::checks::verify::{
     Caveat, Correction, DifferingKey, Mismatch, TableEvidence, TableTally,
 };
 use crate::tables::table_state::Comparer::{Check, Request, Schedule};
-use crate::tables::table_state::{RowCoverage, RowDifferences, TableEvent, TableStates};
+use crate::tables::table_state::{RowCoverage, RowDifferences, TableEvent, TableFinding, TableStates, VerdictDoubt};
 
 const A: TableOid = TableOid(1);
 const B: TableOid = TableOid(2);
 const MINUTE: Duration = Duration::from_mins(1);
 const DAY: Duration = Duration::from_hours(24);
-const START: MonotonicTime = MonotonicTime::from_millis(0);
 const MATCH: TableFinding = TableFinding::all_match(3);
 const SAMPLED: TableFinding = TableFinding::Agrees {
     coverage: RowCoverage::Sample { keys: 1, bytes: 9 },
     stray_records: None,
+    repeated_rows: None,
 };
 const DIFFERS: TableFinding = differs(1, 2);
 const REWRITTEN: TableEvent<'_> = TableEvent::Drifted(DriftCause::Rewritten, "");
@@ -54,6 +54,9 @@ impl Task {
             Self { tables: Vec::new(), rows: GROUP_ROWS_MAX, states: TableStates::default() };
         for (oid, topic) in (1..).zip(topics) {
             task.states.describe(TableOid(oid), |entry| entry.has_records = true);
+            task.states.apply(TableOid(oid), TableEvent::Published(oid));
+            let joined = TableEvent::Joined { has_rows: false, reconnect_lsn: None };
+            task.states.apply(TableOid(oid), joined);
             task.tables.push(TaskTable {
                 oid: TableOid(oid),
                 name: TableName { schema: "s".into(), table: format!("t{oid}") },
@@ -80,7 +83,8 @@ impl Task {
     }
 
     fn request(&self, now: WallTime) -> Option<ComparisonRequest> {
-        let plan = ComparisonPlan { tables: &self.tables, interval: DAY, first_retry: MINUTE };
+        let intervals = ComparisonIntervals { regular: DAY, first_retry: MINUTE };
+        let plan = ComparisonPlan { tables: &self.tables, intervals };
         let rows = self.tables.iter().map(|table| (table.oid, self.rows)).collect();
         let due = plan.due(&self.states, now);
         (!due.is_empty()).then(|| plan.request(&self.states, &due, &rows))
@@ -93,6 +97,7 @@ impl Task {
     fn compare(&mut self, table: TableOid, now: WallTime, finding: TableFinding) {
         self.apply(table, TableEvent::ComparisonBegun(Schedule, now));
         self.apply(table, TableEvent::ComparisonEnded(Schedule, now, finding));
+        self.states.note_observation();
     }
 
     fn repair(&mut self) {
@@ -127,10 +132,10 @@ fn longest_unchecked_table_goes_first_and_a_restart_repeats_nothing() {
 }
 
 #[test]
-fn comparison_that_never_ends_backs_off_and_starves_no_table() {
+fn interrupted_comparison_is_repeated_and_neither_fails_nor_starves_a_table() {
     let mut task = Task::new(&["a", "b"]);
     let mut attempts = Vec::new();
-    for minute in 0..1_000_u32 {
+    for minute in 0..20_u32 {
         let now = at(0) + MINUTE * minute;
         if task.due(now) == [A] {
             task.apply(A, TableEvent::ComparisonBegun(Schedule, now));
@@ -140,9 +145,92 @@ fn comparison_that_never_ends_backs_off_and_starves_no_table() {
         }
     }
 
-    assert_eq!(attempts, [0, 2, 6, 22, 86, 342]);
-    assert_eq!(task.verdict(), (VerdictKind::Unknown, true));
+    assert_eq!(attempts, [0, 2, 3, 7, 12, 17]);
+    assert_eq!(task.states.verdict(A), None);
     assert_eq!(task.states.comparison(B).unwrap().matched_at_ms, Some(60_000));
+}
+
+#[test]
+fn failures_back_off_and_the_third_makes_the_verdict_unknown() {
+    let mut task = Task::new(&["a"]);
+    let mut verdicts = Vec::new();
+    for minute in 0..30_u32 {
+        let now = at(0) + MINUTE * minute;
+        if task.due(now) == [A] {
+            task.compare(A, now, TableFinding::Failed(VerdictDoubt::default()));
+            verdicts.push((minute, task.states.verdict(A).is_some()));
+        }
+    }
+    assert_eq!(verdicts, [(0, false), (1, false), (5, true), (21, true)]);
+}
+
+#[test]
+fn lasting_signal_waits_five_minutes_or_as_long_as_its_comparison_takes() {
+    for (duration, expected) in [(0, vec![0, 1, 2, 6, 11, 16, 21]), (7, vec![0, 14])] {
+        let mut task = Task::new(&["a"]);
+        let (mut minute, mut attempts) = (0, Vec::new());
+        while minute < 25 {
+            if task.due(at(0) + MINUTE * minute) == [A] {
+                attempts.push(minute);
+                task.apply(A, TableEvent::ComparisonBegun(Schedule, at(0) + MINUTE * minute));
+                task.apply(A, TableEvent::Suspected { has_deleted_records: false });
+                minute += duration;
+                task.apply(A, TableEvent::ComparisonEnded(Schedule, at(0) + MINUTE * minute, MATCH));
+            }
+            minute += 1;
+        }
+        assert_eq!(attempts, expected);
+    }
+}
+
+#[test]
+fn difference_is_the_verdict_at_once_and_a_warning_if_no_observation_explains_it() {
+    let found = || {
+        let mut task = Task::new(&["a"]);
+        task.apply(A, TableEvent::ComparisonBegun(Request(7), at(0)));
+        task.states.apply(A, TableEvent::ComparisonEnded(Request(7), at(0), DIFFERS));
+        task.states.note_observation();
+        task.states.note_observation();
+        assert_eq!((task.verdict(), task.warnings()), ((VerdictKind::Differs, true), vec![]));
+        task
+    };
+
+    for (event, warnings) in [
+        (TableEvent::TopicDescribed { is_compacted: true }, vec![DriftCause::Unexplained]),
+        (REWRITTEN, vec![DriftCause::Rewritten]),
+        (TableEvent::Dismissed, vec![]),
+    ] {
+        // The task restarts after the event.
+        let mut task = found();
+        task.apply(A, event);
+        task.states.note_observation();
+        assert_eq!(task.warnings(), warnings);
+    }
+}
+
+#[test]
+fn slow_match_does_not_erase_a_later_difference() {
+    let mut task = Task::new(&["a"]);
+    task.apply(A, TableEvent::ComparisonBegun(Schedule, at(0)));
+    task.apply(A, TableEvent::ComparisonBegun(Request(7), at(1)));
+    task.apply(A, TableEvent::ComparisonEnded(Request(7), at(2), DIFFERS));
+    task.apply(A, TableEvent::ComparisonEnded(Schedule, at(3), MATCH));
+    assert_eq!(task.verdict(), (VerdictKind::Differs, true));
+}
+
+#[test]
+fn repeated_rows_are_known_until_a_snapshot_or_a_rewind() {
+    for event in [TableEvent::SnapshotRequested, TableEvent::Rewound] {
+        let mut task = Task::new(&["a"]);
+        for max_surplus in [Some(2), Some(3)] {
+            let tally = TableTally { rows: 5, max_surplus, ..TableTally::default() };
+            task.compare(A, at(0), TableEvidence::default().finding(tally));
+        }
+        task.compare(A, at(0), DIFFERS);
+        assert_eq!(TableHistory::of(&task.states, A).repeated_rows, Some(2));
+        task.apply(A, event);
+        assert_eq!(TableHistory::of(&task.states, A).repeated_rows, None);
+    }
 }
 
 #[test]
@@ -320,31 +408,6 @@ fn neither_a_missing_snapshot_nor_retention_explains_a_wrong_value() {
     let mut task = Task::without_snapshot(&["a"]);
     task.compare(A, at(0), TableEvidence::default().finding(tally));
     assert_eq!(task.warnings(), [DriftCause::Unexplained]);
-}
-
-fn attempt() -> ComparisonAttempt {
-    ComparisonAttempt::new(&Task::new(&["a"]).request(at(0)).unwrap(), START)
-}
-
-#[test]
-fn difference_waits_for_observations_across_pipelines() {
-    let mut attempt = attempt();
-    attempt.finish(Ok([(A, DIFFERS)].into()), 7);
-    for observations in [7, 8, 8, 0, 1, 0] {
-        assert_eq!(attempt.poll(START, false, observations), None);
-    }
-    assert_eq!(attempt.poll(START, false, 1).unwrap()[&A], DIFFERS);
-}
-
-#[test]
-fn lasting_backlog_ends_the_attempt() {
-    let mut attempt = attempt();
-    assert_eq!(attempt.poll(START + MAX_WAIT, false, 1), None);
-    assert_eq!(attempt.poll(START + MAX_WAIT, true, 1), None);
-    assert!(matches!(
-        attempt.poll(START + MAX_WAIT * 2, true, 1).unwrap()[&A],
-        TableFinding::Failed(_)
-    ));
 }
 
 #[test]

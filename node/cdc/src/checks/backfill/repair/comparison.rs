@@ -20,12 +20,13 @@ pub enum ComparisonMode {
     Verify,
     /// Finding the keys that a repair must write.
     Repair,
-    /// Finding out whether a repair would change a small table, either to clear its warnings or on
-    /// a schedule.
+    /// Finding out whether a repair would change a small table, to clear its warnings.
     Check,
+    /// Finding out slowly whether a topic is right, from a sample if it is large.
+    Scheduled,
 }
 
-/// A comparison of some tables that share a topic.
+/// A comparison of some tables. Those of a repair or a check share a topic.
 #[derive(Clone, Debug)]
 pub struct ComparisonRequest {
     /// Its purpose.
@@ -36,6 +37,23 @@ pub struct ComparisonRequest {
     pub doubtful_tables: Vec<TableOid>,
     /// The records before these offsets need not be read.
     pub first_offsets: PartitionOffsets,
+}
+
+impl ComparisonRequest {
+    /// Requests the comparison of all records of `tables`, each with its history.
+    #[must_use]
+    pub fn whole(
+        mode: ComparisonMode,
+        tables: impl Iterator<Item = (TableOid, TableHistory)>,
+    ) -> Self {
+        let tables = tables.map(|(oid, history)| (oid, ComparedTable { only_values: false, history }));
+        Self {
+            mode,
+            tables: tables.collect(),
+            doubtful_tables: Vec::new(),
+            first_offsets: PartitionOffsets::new(),
+        }
+    }
 }
 
 /// One table of a [`ComparisonRequest`].

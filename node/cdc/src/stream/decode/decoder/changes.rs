@@ -191,9 +191,10 @@ impl ChangeDecoder {
             {
                 let xid = open.transaction.xid;
                 self.tracker.observe(&included.streamed(xid, ChangeOperation::Truncate, &[]));
-                self.tracker.note_truncate(oid, included.operations);
+                let has_deletes = cleared.contains(&oid);
+                self.tracker.note_truncate(oid, included.operations, xid, has_deletes);
                 if truncate::needs_deletes(included, &self.options, self.tracker.tables())
-                    && !cleared.contains(&oid)
+                    && !has_deletes
                 {
                     let reason = "a truncate could not become deletes";
                     self.tracker.apply(oid, TableEvent::ChangelogBroken(reason));

@@ -110,14 +110,10 @@ impl ChangeDecoder {
             }
         }
 
-        // The warning must be durable before the first delete, because a failover can still lose
-        // the truncate.
+        // This must be durable before the first delete, because a failover can still lose the
+        // truncate.
         for TruncatedTable { relation, .. } in &tables {
-            self.tracker.raise(
-                relation.oid,
-                DriftCause::Rewritten,
-                "was truncated, and `operations` omits truncate",
-            );
+            self.tracker.apply(relation.oid, TableEvent::TruncateBegun);
         }
         tables
     }
