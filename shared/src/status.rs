@@ -4,6 +4,7 @@ pub mod bottleneck;
 pub mod drift;
 pub mod drill;
 pub mod health;
+pub mod job;
 pub mod names;
 pub mod phase;
 pub mod precheck;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use rand::prelude::*;
 use serde_json::Value;
+use strum::VariantArray as _;
 use tidewire_testbed::cluster::ClusterOptions;
 use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::wait::{self, TIMEOUT};
@@ -27,9 +28,26 @@ use crate::{commands, items};
 const TARGET_DEADLINE: Duration = Duration::from_secs(120);
 /// The same for changes that the task has not delivered.
 const SOURCE_DEADLINE: Duration = Duration::from_secs(240);
-const SHORT_TIMERS: &str = "short_intervals,target_log_poll=3s,statistics_poll=3s";
-/// How long a new owner takes to poll everything once.
+const SHORT_TIMERS: &str =
+    "short_intervals,target_log_poll=3s,statistics_poll=3s,comparison_retry=2s";
+/// How long a new owner takes to read the source's statistics once.
 const FIRST_POLL_TIME: Duration = Duration::from_secs(10);
+/// The time after an act at which its signal is likely to be on its way.
+const SIGNAL_TIME: Duration = Duration::from_secs(5);
+
+/// What happens to the task around an act on its target.
+#[derive(Clone, Copy, Default, strum::Display, strum::EnumString, strum::VariantArray)]
+#[strum(serialize_all = "kebab-case")]
+enum Occasion {
+    #[default]
+    WhileRunning,
+    /// All nodes and the coordinator are stopped, as `run` is.
+    DuringStop,
+    DuringKill,
+    DuringPause,
+    BeforeMove,
+    BeforeKill,
+}
 
 pub(super) fn draw(random: &mut StdRng) -> Script {
     let mut script = Script::default();
@@ -64,7 +82,8 @@ pub(super) fn draw(random: &mut StdRng) -> Script {
     for (act, object) in acts.into_iter().zip(OBJECTS) {
         let other = [Verb::Insert, Verb::Insert, Verb::Kill].choose(random).unwrap();
         script.push(*other, None, "");
-        script.push(act, None, &object.to_string());
+        let occasion = Occasion::VARIANTS.choose(random).filter(|_| act != Verb::DropChanges);
+        script.push(act, None, &format!("{object} {}", occasion.copied().unwrap_or_default()));
     }
     script.push(Verb::Insert, None, "");
     script.push(Verb::Check, None, "");
@@ -99,7 +118,7 @@ impl<'e> Saboteur<'e> {
             env: vec![FaultPoints::flags(
                 &flags.into_iter().flatten().collect::<Vec<_>>().join(","),
             )],
-            ..ClusterOptions::of(1, 1)
+            ..ClusterOptions::of(1, 2)
         })?;
 
         let task = format!("{run}a");
@@ -123,19 +142,15 @@ impl<'e> Saboteur<'e> {
                 // A snapshot that saw the rows would repeat them, and a purge could then lose none.
                 self.cluster.wait(&self.task, "caught-up", TIMEOUT)?;
                 self.write(&OBJECTS.collect::<Vec<_>>())?;
-                self.wait_for_first_polls()?;
             }
             Verb::Insert => self.write(&OBJECTS.collect::<Vec<_>>())?,
-            Verb::Kill => {
-                let node = self.cluster.nodes()[0].name.clone();
-                self.cluster.kill(&node)?;
-                self.cluster.restart(&node)?;
-                self.wait_for_first_polls()?;
-            }
+            Verb::Kill => self.without_nodes(TestCluster::kill, |_| Ok(()))?,
             Verb::Purge | Verb::Overwrite | Verb::Add | Verb::DropChanges => {
-                self.damage(*verb, argument.parse().context("the number of a table or topic")?)?;
-                // A remedy restarts the task.
-                self.wait_for_first_polls()?;
+                let (object, occasion) = argument.split_once(' ').unwrap_or((argument, ""));
+                let object = object.parse().context("the number of a table or topic")?;
+                let occasion = if occasion.is_empty() { Occasion::default() } else { occasion.parse()? };
+                self.damage(*verb, object, occasion)?;
+                self.cluster.wait(&self.task, "caught-up", TIMEOUT)?;
             }
             _ => bail!("{verb} is no step of a saboteur"),
         }
@@ -147,23 +162,62 @@ impl<'e> Saboteur<'e> {
         self.cluster.wait(&self.task, "caught-up", TIMEOUT)
     }
 
-    /// The manual promises nothing for what precedes an owner's first polls.
-    fn wait_for_first_polls(&self) -> Result<()> {
-        self.cluster.wait(&self.task, "caught-up", TIMEOUT)?;
-        thread::sleep(FIRST_POLL_TIME);
-        Ok(())
+    /// Ends all nodes, does something meanwhile, and starts them again.
+    fn without_nodes(
+        &mut self,
+        end: fn(&TestCluster, &str) -> Result<()>,
+        meanwhile: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
+        let nodes: Vec<_> = self.cluster.nodes().iter().map(|node| node.name.clone()).collect();
+        nodes.iter().try_for_each(|node| end(&self.cluster, node))?;
+        meanwhile(self)?;
+        nodes.iter().try_for_each(|node| self.cluster.restart(node))?;
+        self.cluster.wait(&self.task, "caught-up", TIMEOUT)
     }
 
-    fn damage(&mut self, act: Verb, object: u32) -> Result<()> {
+    /// Does `act` on an `occasion`, after which the task runs again.
+    fn on(&mut self, occasion: Occasion, act: impl FnOnce(&Victim<'_>) -> Result<()>) -> Result<()> {
+        match occasion {
+            Occasion::WhileRunning => act(&self.victim),
+            Occasion::DuringStop => self.without_nodes(TestCluster::stop, |saboteur| {
+                let coordinator = saboteur.cluster.coordinators()[0].name.clone();
+                saboteur.cluster.stop(&coordinator)?;
+                act(&saboteur.victim)?;
+                saboteur.cluster.restart(&coordinator)
+            }),
+            Occasion::DuringKill => {
+                self.without_nodes(TestCluster::kill, |saboteur| act(&saboteur.victim))
+            }
+            Occasion::DuringPause => {
+                self.cluster.cli_ok(&["task", "pause", &self.task, "--wait"])?;
+                act(&self.victim)?;
+                self.cluster.cli_ok(&["task", "resume", &self.task, "--wait"]).map(drop)
+            }
+            Occasion::BeforeMove => {
+                let owner = self.cluster.owner(&self.task)?.name;
+                act(&self.victim)?;
+                self.cluster.stop(&owner)?;
+                self.cluster.restart(&owner)
+            }
+            Occasion::BeforeKill => {
+                act(&self.victim)?;
+                thread::sleep(SIGNAL_TIME);
+                self.without_nodes(TestCluster::kill, |_| Ok(()))
+            }
+        }
+    }
+
+    fn damage(&mut self, act: Verb, object: u32, occasion: Occasion) -> Result<()> {
         let name = self.victim.name(object);
         self.damaged.insert(name.clone());
         let mut deadline = TARGET_DEADLINE;
         match act {
-            Verb::Purge => self.victim.purge(object)?,
-            Verb::Overwrite => self.victim.overwrite(object)?,
-            Verb::Add => self.victim.add(object)?,
+            Verb::Purge => self.on(occasion, |victim| victim.purge(object))?,
+            Verb::Overwrite => self.on(occasion, |victim| victim.overwrite(object))?,
+            Verb::Add => self.on(occasion, |victim| victim.add(object))?,
             _ => {
                 deadline = SOURCE_DEADLINE;
+                thread::sleep(FIRST_POLL_TIME);
                 let points = Arc::clone(&self.cluster.points);
                 let mut written = Ok(());
                 points.while_set("decoded_changes", "drop", || written = self.write(&[object]))?;

@@ -93,7 +93,8 @@ pub(super) enum Verb {
     Down,
     Up,
     /// Starts a task of the route `postgres` or `kafka`, whose topics the script will damage. Only
-    /// such a script has the following steps, each with the number of a table or topic.
+    /// such a script has the following steps, each with the number of a table or topic. An act on
+    /// the target can also have an occasion, such as `during-kill`.
     Sabotage,
     /// Leaves the node's polling intervals as they are in a release.
     ReleaseTimers,

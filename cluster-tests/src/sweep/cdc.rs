@@ -59,6 +59,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-scheduled-comparison", tables::scheduled_comparison).on_own_cluster(),
     Scenario::new("cdc-sample", tables::sample)
         .with_flags("short_intervals,few_compared_records,target_log_poll=2s,statistics_poll=2s"),
+    Scenario::new("cdc-tombstone", tables::tombstone_during_a_pause)
+        .with_flags("short_intervals,target_log_poll=2s"),
     Scenario::new("cdc-replaced-keyless", tables::replaced_without_a_key).on_own_cluster(),
     Scenario::new("cdc-consumer", consumer),
     Scenario::new("cdc-takeover", takeover),

@@ -35,6 +35,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         .with_flags("short_intervals,comparison_retry=1s,target_log_poll=2s"),
     Scenario::new("copy-sample", verdicts::sample)
         .with_flags("short_intervals,comparison_retry=1s,few_compared_records"),
+    Scenario::new("copy-deletion", verdicts::deletion_during_a_pause)
+        .with_flags("short_intervals,comparison_retry=1s,target_log_poll=2s"),
     GROUPS,
     Scenario::new("copy-views", views::topics_and_groups),
     Scenario::new("copy-cutover", cutover),

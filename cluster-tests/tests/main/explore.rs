@@ -151,10 +151,17 @@ fn run_clean(scripts: &[Script]) -> Result<()> {
 
 #[test(guarantee = "Damage to a topic of either route soon is a problem, whose commands end it")]
 fn every_act_of_a_saboteur_is_noticed() -> Result<()> {
-    let acts = "purge 1\noverwrite 2\nadd 3";
+    let acts = "purge 1 during-stop\noverwrite 2 during-kill\nadd 3";
     let scripts =
         [format!("sabotage postgres\n{acts}\ndrop-changes 4"), format!("sabotage kafka\n{acts}")];
     run_clean(&scripts.iter().map(|script| script.parse()).collect::<Result<Vec<_>>>()?)
+}
+
+#[test]
+fn act_of_a_saboteur_is_noticed_on_every_occasion() -> Result<()> {
+    let acts = "purge 1 during-pause\noverwrite 2 before-move\nadd 3 before-kill\nadd 4 during-stop";
+    let scripts = ["postgres", "kafka"].map(|route| format!("sabotage {route}\n{acts}").parse());
+    run_clean(&scripts.into_iter().collect::<Result<Vec<_>>>()?)
 }
 
 #[test]

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use actix::prelude::{ArbiterHandle, Recipient};
 pub(crate) use status::TableStatus;
+use tidewire_shared::status::job::JobName;
 use tidewire_cdc::checks::backfill::{self, IDLE_INTERVAL, withholding_events};
 use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::stream::decode::Charset;
@@ -205,7 +206,7 @@ struct BackfillProgress {
 
 impl PeriodicPart for BackfillProgress {
     const JOB: &'static PeriodicJob =
-        &PeriodicJob::new("backfills", "snapshots and repairs do not advance");
+        &PeriodicJob::new(JobName::Backfills, "snapshots and repairs do not advance");
 
     async fn pause(&mut self) {
         tokio::time::sleep(IDLE_INTERVAL).await;

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_shared::status::job::JobName;
 use tidewire_cdc::stream::table_set::{TableRequests, TableSet};
 use tidewire_cdc::tables::objects::TopicNames;
 use tidewire_kafka::Idempotence;
@@ -89,8 +90,7 @@ pub(crate) struct TableOwner {
 }
 
 impl PeriodicPart for TableOwner {
-    const JOB: &'static PeriodicJob = &PeriodicJob::new(
-        "source_tables",
+    const JOB: &'static PeriodicJob = &PeriodicJob::new(JobName::SourceTables,
         "new tables and changes of the publication would go unnoticed",
     );
 

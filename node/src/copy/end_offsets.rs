@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_shared::status::job::JobName;
 use tidewire_copy::{PartitionEnds, WaitingRecords};
 use tidewire_delivery::obstacles::ObstacleSide;
 use tidewire_kafka::IsolationLevel;
@@ -29,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(4);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 static JOB: PeriodicJob =
-    PeriodicJob::new("source_offsets", "the lag may be larger than it is shown");
+    PeriodicJob::new(JobName::SourceOffsets, "the lag may be larger than it is shown");
 
 /// Polls whenever records may be waiting. Never returns.
 pub(crate) async fn monitor(task: &TaskSpec, telemetry: &ShardTelemetry, state: &CopyState) {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tidewire_shared::status::job::JobName;
 use tidewire_copy::PartitionKey;
 use tidewire_copy::offset_map::{MapDetail, add_details, append, trim};
 use tidewire_kafka::topics::OffsetSpec;
@@ -24,7 +25,7 @@ use crate::runtime::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
 
 static GROUP_SYNC: PeriodicJob =
-    PeriodicJob::new("group_sync", "consumer group offsets are not being synchronized");
+    PeriodicJob::new(JobName::GroupSync, "consumer group offsets are not being synchronized");
 
 /// The newest points of each partition's offset map, indexed by slot (the partition's index in the
 /// shard). A point pairs a source offset with a target offset. The produce actor adds the points
@@ -109,8 +110,7 @@ impl MapKeeper {
 }
 
 impl BlockingPart for MapKeeper {
-    const JOB: &'static PeriodicJob = &PeriodicJob::new(
-        "offset_maps",
+    const JOB: &'static PeriodicJob = &PeriodicJob::new(JobName::OffsetMaps,
         "offset maps are not being saved, so translating offsets may have to read more records",
     );
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidewire_shared::status::job::JobName;
 use tidewire_copy::{CopyLayout, check_same_cluster, check_same_topic};
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::{Fault, TopicId};
@@ -111,7 +112,7 @@ impl MonitorTimers {
 
 impl BlockingPart for SourceTopicsMonitor {
     const JOB: &'static PeriodicJob =
-        &PeriodicJob::new("source_topics", "new topics and partitions would not be copied");
+        &PeriodicJob::new(JobName::SourceTopics, "new topics and partitions would not be copied");
 
     fn pause(&self) -> Duration {
         topic_check_interval(self.joiner.identity.expected.len())

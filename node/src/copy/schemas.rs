@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidewire_shared::status::job::JobName;
 use tidewire_copy::CopiedTopic;
 use tidewire_copy::schemas::{SchemaReport, framing_warning};
 use tidewire_kafka::source::PartitionRange;
@@ -190,7 +191,7 @@ impl SchemaSync {
 
 impl BlockingPart for SchemaSync {
     const JOB: &'static PeriodicJob = &PeriodicJob {
-        cause: "schema_sync",
+        cause: JobName::SchemaSync.into_str(),
         consequence: "schemas are not being copied, so consumers may be unable to decode the \
                       target topics",
         // The first round copies every schema.

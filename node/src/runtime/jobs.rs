@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::status::problem::ProblemKind;
 use tidewire_shared::{Fault, FaultKind, Problem, RetryClass};
 use tidewire_supervisor::fault_point;
@@ -22,7 +23,7 @@ const HANG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Something that a shard does again and again beside delivering records.
 #[derive(Debug)]
 pub(crate) struct PeriodicJob {
-    /// The cause of the job's problem (docs/guides/monitoring.md#periodic-jobs).
+    /// The cause of the job's problem.
     pub(crate) cause: &'static str,
     /// What it means for the user that the job does not work.
     pub(crate) consequence: &'static str,
@@ -32,8 +33,8 @@ pub(crate) struct PeriodicJob {
 
 impl PeriodicJob {
     /// Describes a job whose rounds are overdue after five minutes.
-    pub(crate) const fn new(cause: &'static str, consequence: &'static str) -> Self {
-        Self { cause, consequence, round_limit: Duration::from_secs(300) }
+    pub(crate) const fn new(name: JobName, consequence: &'static str) -> Self {
+        Self { cause: name.into_str(), consequence, round_limit: Duration::from_secs(300) }
     }
 }
 
@@ -274,7 +275,7 @@ mod tests {
     use super::*;
     use crate::task_log::TaskLog;
 
-    static JOB: PeriodicJob = PeriodicJob::new("group_sync", "offsets are stale");
+    static JOB: PeriodicJob = PeriodicJob::new(JobName::GroupSync, "offsets are stale");
 
     fn outcomes() -> JobOutcomes {
         let shard = ShardId { task: "k3v9".parse().expect("a task's id"), index: 0 };

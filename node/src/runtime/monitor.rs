@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use tidewire_shared::status::job::JobName;
 use tidewire_delivery::obstacles::ObstacleSide;
 use tidewire_delivery::startup::{PinPolicy, TopicDifference, TopicPin};
 use tidewire_kafka::topics::OffsetSpec;
@@ -35,7 +36,7 @@ const TOPIC_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The poll of the target's end offsets, which reveals a truncated partition.
 pub(crate) static TARGET_OFFSETS: PeriodicJob =
-    PeriodicJob::new("target_offsets", "a loss of records in the target would go unnoticed");
+    PeriodicJob::new(JobName::TargetOffsets, "a loss of records in the target would go unnoticed");
 
 /// Returns the interval between topic ID checks. It grows with the topic count to keep large idle
 /// tasks cheap.
@@ -95,7 +96,7 @@ pub(crate) struct TargetMonitor {
 
 impl BlockingPart for TargetMonitor {
     const JOB: &'static PeriodicJob =
-        &PeriodicJob::new("target_topics", "changes of the target topics would go unnoticed");
+        &PeriodicJob::new(JobName::TargetTopics, "changes of the target topics would go unnoticed");
 
     fn pause(&self) -> Duration {
         topic_check_interval(self.pins.len())

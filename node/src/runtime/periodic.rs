@@ -129,6 +129,7 @@ impl<P: BlockingPart> PeriodicPart for OnBlockingPool<P> {
 #[cfg(test)]
 mod tests {
     use actix::prelude::{Arbiter, System};
+    use tidewire_shared::status::job::JobName;
     use tidewire_shared::{Epoch, Fault, FaultKind, ShardId};
 
     use super::*;
@@ -136,7 +137,7 @@ mod tests {
     use crate::runtime::kill::KillSwitch;
     use crate::task_log::TaskLog;
 
-    static JOB: PeriodicJob = PeriodicJob::new("topic_check", "topics are not checked");
+    static JOB: PeriodicJob = PeriodicJob::new(JobName::TargetTopics, "topics are not checked");
     const RESTART: PipelineExit = PipelineExit::Restart(RestartReason::DeletedTopic);
 
     /// A part whose rounds have these results, from the last to the first. It then hangs.

@@ -8,6 +8,7 @@ mod stored;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use tidewire_shared::status::job::JobName;
 use tidewire_delivery::hanging::BlockingTransaction;
 use tidewire_delivery::target_logs::TargetLogs;
 use tidewire_kafka::IsolationLevel;
@@ -29,8 +30,7 @@ const MAX_INTERVALS: u32 = 10;
 /// The most partitions whose gaps one poll reads.
 const MAX_READ_PARTITIONS: usize = 1_000;
 
-static JOB: PeriodicJob = PeriodicJob::new(
-    "target_logs",
+static JOB: PeriodicJob = PeriodicJob::new(JobName::TargetLogs,
     "deleted records and open transactions in the target would go unnoticed",
 );
 

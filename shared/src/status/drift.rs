@@ -1,5 +1,5 @@
 //! Differences between a table and its topic that the stream does not correct, and their repair
-//! (docs/guides/repair.md).
+//! (docs/guides/verify.md#warnings).
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,8 @@ pub struct Drift {
     pub message: String,
 }
 
-/// The kinds of [`Drift`]. Their names are stored in position records.
+/// The kinds of [`Drift`]. Their names are stored in position records, and the default also stands
+/// for a cause of a later release. The comments are the text of docs/reference/problems.md.
 #[derive(
     Clone,
     Copy,
@@ -29,73 +30,101 @@ pub struct Drift {
     strum::IntoStaticStr,
     strum::VariantArray,
 )]
+#[cfg_attr(test, derive(strum::EnumMessage))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum DriftCause {
-    /// The table or a partition was truncated or rewritten. Also stands for a cause of a later
-    /// release.
+    /// PostgreSQL has replaced the data file of the table or of a partition, as `ALTER ... TYPE ...
+    /// USING` and `VACUUM FULL` do, or a [truncate](../guides/schema-changes.md#truncates) that was
+    /// not delivered. Outbox tables do not get this warning.
     #[default]
     Rewritten,
-    /// DDL gave a column of existing rows another value or name.
+    /// Existing rows would now be encoded differently, as after `ADD COLUMN ... DEFAULT 0`. The
+    /// same applies if a column is renamed, retyped or newly selected, if its unit or scale
+    /// changes, if an enum label is renamed, or if a composite type gains or loses a field.
     ColumnChanged,
-    /// A partition with rows was attached.
+    /// A table with rows was attached as a partition, or a TimescaleDB
+    /// [chunk](../guides/tables.md#timescaledb) got rows before it was published. The topic lacks
+    /// those rows.
     PartitionAttached,
-    /// A partition with rows was detached or dropped.
+    /// A partition or chunk with rows was detached or dropped. The topic still has those rows.
     PartitionRemoved,
-    /// An insert was delivered without an unchanged TOAST value, or too many such values could not
-    /// be fetched.
+    /// An update changed a row's key, and the insert that was delivered for the new key lacks an
+    /// unchanged [TOASTed value](../guides/complete-rows.md). The warning also appears if too many
+    /// values could not be [fetched](../guides/complete-rows.md).
     ValueMissing,
-    /// The topic has records under the table's name from before the table was recreated, renamed or
-    /// left out for a time.
+    /// The table joined the task when the topic already had records of a table with that name, as
+    /// after `DROP TABLE` and `CREATE TABLE`.
     Replaced,
-    /// Changes were left out because the task's rule did not fit the table.
+    /// The task left out changes of a table that a pattern matches. Either `where`, `columns`,
+    /// `masks` or `rename` did not fit the table, as when a column in `where` is dropped, or a
+    /// [hidden column](../guides/schema-changes.md#hidden-columns) would have been delivered.
     ChangesSkipped,
-    /// Records have another key than earlier ones, or their key could not be determined.
+    /// New records have other key columns than earlier ones, as when a primary key `(id)` becomes
+    /// `(tenant, id)`. The warning also appears if the key of a change could not be determined.
     KeyChanged,
-    /// The topic still has records with an earlier key, because release 0.3.0 repaired a
-    /// [`Self::KeyChanged`].
+    /// After `key_changed`, a repair by an earlier release left records with the former key in the
+    /// topic.
     EarlierKeys,
-    /// `money` values are delivered with the wrong number of decimal places.
+    /// The database's `money` has other [decimal places](../formats/README.md#column-values) than
+    /// the task delivers.
     MoneyScale,
-    /// The table's topic was recreated, or the log of a partition was truncated.
+    /// The topic was recreated, or a partition lost the end of its log, as after an unclean leader
+    /// election. A table also gets this warning when it had `topic_shared` and now has the topic to
+    /// itself, because compaction may have deleted its rows while the topic was shared.
     RecordsLost,
-    /// A rewind or an accepted publication gap may have left out changes.
+    /// A rewind skipped changes, a recovery could not repair the table, a
+    /// [truncate](../guides/schema-changes.md#truncates) could not become deletes, or you accepted
+    /// that changes were lost while they were not published.
     ChangesMissed,
-    /// Changes became dead letters.
+    /// Changes became [dead letters](../guides/dead-letters.md).
     ChangesRejected,
-    /// The topic has more partitions than when the records were written.
+    /// Partitions were added to the topic, so a row's next change can go to another partition than
+    /// its earlier records.
     KeysMoved,
-    /// The snapshot of an outbox table may have repeated streamed events.
+    /// The snapshot of an [outbox table](../guides/transforms.md#outbox-tables) may have repeated
+    /// events.
     EventsRepeated,
-    /// An update was delivered without an unchanged TOAST value.
+    /// An update was delivered without an unchanged TOASTed value. `unchangedValues: fetch`
+    /// restores such values. Once dismissed, the warning does not return.
     ValueOmitted,
-    /// The task was recovered, and has yet to repair the table.
+    /// The task was [recovered](../guides/replacing-postgresql.md).
     Recovery,
-    /// The task was recovered on another database, and has yet to repair the table. That repair may
-    /// not delete most rows.
+    /// The task was recovered on another database.
     SourceReplaced,
-    /// The topic may have missed deletes of rows whose records have expired.
+    /// Retention has removed records, so a repair or a check could not see every key that consumers
+    /// have read. A consumer may therefore keep a deleted row. [Compacted
+    /// topics](../guides/kafka.md#compaction) avoid this.
     DeletesUnknown,
-    /// A hidden column was delivered, because an earlier rule's pattern matches its table and takes
-    /// precedence over the rule that hides the column.
+    /// One entry of `objects` hides a column, but the column was delivered because an [earlier
+    /// entry](../guides/tables.md#names-and-patterns) also matches the table. The warning returns
+    /// until `objects` is corrected.
     ColumnExposed,
-    /// A hypertable has a newly compressed chunk, whose changes the stream does not carry.
+    /// TimescaleDB has compressed a [chunk](../guides/tables.md#timescaledb).
     ChunkCompressed,
-    /// The table's changes get no records, because its changelog is being repaired.
+    /// A table with a changelog is being repaired, and its changes are
+    /// [withheld](../guides/snapshots.md#withheld-changes) meanwhile. A dismissal turns this
+    /// warning into `changes_missed`.
     ChangesWithheld,
-    /// A changelog may have a record whose old row differs from the previous new row of its key.
+    /// In a [changelog](../guides/snapshots.md#broken-changelogs), a record's old row may differ
+    /// from the new row of the previous record with that key.
     ChangelogBroken,
-    /// Another table has the same topic, although the document does not ask for that.
+    /// Another table has the [same topic](../guides/tables.md#tables-that-already-share-a-topic),
+    /// although the document does not ask for that.
     TopicShared,
-    /// The document asks for other rows or values than the topic's earlier records have.
+    /// An [edit of the document](../guides/transforms.md#editing-a-rule) has changed which rows or
+    /// values the topic should hold.
     RuleChanged,
-    /// The table's topic was compacted, and now lets its records expire.
+    /// Under `compactAfter`, the topic had `cleanup.policy=compact`, and has another policy now.
     TopicExpires,
-    /// Release 0.7.0 or earlier delivered a column that looks like a copy of a hidden one.
+    /// Release 0.7.0 or earlier delivered a [copy of a hidden
+    /// column](../guides/schema-changes.md#copies-of-restricted-tables-and-columns). Like
+    /// `column_exposed`, the warning outlasts its table.
     ColumnCopied,
-    /// A comparison has found a difference that no other cause explains.
+    /// A [comparison](../guides/verify.md) found a difference without a known cause.
     Unexplained,
-    /// A comparison has found records that are not in the task's format.
+    /// A comparison found records that are [not in the task's
+    /// format](comparisons.md#how-rows-are-compared). Once dismissed, it does not return.
     StrayRecords,
 }
 

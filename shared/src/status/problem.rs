@@ -2,6 +2,8 @@
 
 mod merge;
 mod objects;
+#[cfg(test)]
+mod reference;
 
 use std::fmt;
 
@@ -11,7 +13,8 @@ pub use self::objects::{of_tables, table_problems, topic_problems, verdict_probl
 use crate::documents::spec::{WalBudget, WalState};
 use crate::{ByteSize, Fault, FaultKind, ProblemCause, Remedy};
 
-/// What a problem means for the task's data, from the most harmful to the least.
+/// What a problem means for the task's data, from the most harmful to the least. The default also
+/// stands for a kind of a later release. The comments are the text of docs/reference/problems.md.
 #[derive(
     Clone,
     Copy,
@@ -27,27 +30,61 @@ use crate::{ByteSize, Fault, FaultKind, ProblemCause, Remedy};
     strum::IntoStaticStr,
     strum::VariantArray,
 )]
+#[cfg_attr(test, derive(strum::EnumMessage))]
 #[strum(serialize_all = "snake_case")]
 pub enum ProblemKind {
-    /// The task or its precheck has failed. Nothing is delivered until someone acts.
+    /// The task or its precheck has failed.
+    ///
+    /// Causes: An [error kind](errors.md), or a [precheck item](prechecks.md).
     Failed,
     /// The task or one of its shards cannot deliver.
+    ///
+    /// Causes: An error kind, `source_quota`, `target_quota` or `file_differs`.
     Blocked,
     /// A topic may have values that the document was meant to hide.
+    ///
+    /// Causes: A [warning's cause](#warnings-of-a-table), or `unrestricted_partition`.
     ColumnExposed,
-    /// A table or a topic cannot be delivered, while the others continue.
+    /// A table or a topic cannot be delivered, or an open transaction hides its records, while the
+    /// others continue.
+    ///
+    /// Causes: An error kind, `changes_withheld` or `target_transaction`.
     PartlyBlocked,
-    /// The task delivers, but late.
+    /// The delay is 10 s or more, and no error explains it.
+    ///
+    /// Causes: A [bottleneck](../guides/monitoring.md#why-a-task-is-behind).
     Behind,
-    /// The slot retains more WAL than its budget.
+    /// The slot retains more WAL than its [budget](../guides/postgresql.md#wal-retention), or than
+    /// `max_slot_wal_keep_size`.
+    ///
+    /// Causes: `open_transaction`, `wal_budget` or `wal_unreserved`.
     WalRetained,
     /// A topic lacks rows, or may have wrong ones.
+    ///
+    /// Causes: A warning's cause, an error kind, a copy's [verdict](../guides/verify.md) `differs`,
+    /// `incomplete`, `table_warnings`, `column_positions`, `inherited_compaction` or
+    /// `records_rejected`.
     TopicDiffers,
-    /// A table matches the document, but is not replicated.
+    /// A table matches the document, but [is not
+    /// replicated](../guides/tables.md#tables-that-are-left-out). Or a table that inherits from a
+    /// selected table is neither selected nor excluded.
+    ///
+    /// Causes: An error kind, or `child_tables`.
     LeftOut,
-    /// The task's newest document has not been applied, so the task still runs with a previous one.
+    /// A revision was refused, or the task differs from its file.
+    ///
+    /// Causes: A precheck item, or `file_differs`.
     NotApplied,
-    /// Any other risk. Also stands for a kind of a later release.
+    /// The task would not survive a failover of PostgreSQL, or can become a synchronous standby.
+    /// The size or the holder of its WAL is unknown. A partition has another replica identity than
+    /// its table. A dropped table's topic remains. The task cannot store all
+    /// [restrictions](../guides/schema-changes.md#restricted-tables). A table's
+    /// [exception](../guides/postgresql.md#publications-with-except) would go unnoticed. A periodic
+    /// job does not work. A topic [cannot be compared](../guides/verify.md).
+    ///
+    /// Causes: `unknown`, `source_failover`, `synchronous_standby`, `wal_unknown`,
+    /// `wal_holder_unknown`, `partition_identity`, `unstored_restrictions`, `uncompared_tables`, a
+    /// [job](#periodic-jobs) or an error kind.
     #[default]
     Warning,
 }

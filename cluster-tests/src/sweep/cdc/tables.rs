@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 use tidewire_testbed::wait;
+use tidewire_testbed::writer::ProducerRecord;
 
 use super::Fixture;
 use crate::cdc::HYPERTABLE;
@@ -184,6 +185,26 @@ pub(super) fn scheduled_comparison(run: &Run<'_>) -> Result<()> {
 
 pub(super) fn sample(run: &Run<'_>) -> Result<()> {
     compare(run, 6, "sampled")
+}
+
+/// A request that fails must not explain another producer's record, so the next owner reports it.
+pub(super) fn tombstone_during_a_pause(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    fixture.insert(Some('r'))?;
+    run.repeat(|| run.start(fixture.document("snapshot: {mode: initial, verifyInterval: 1h}")?))?;
+    let has_verdict = |result: &str| {
+        let table = run.lane.cluster.task(run.name)?["tables"][0].take();
+        anyhow::Ok(table["verdict"]["result"] == result)
+    };
+    wait::until("the table matches", || has_verdict("matched"))?;
+    run.task("pause --wait")?;
+    let key = fixture.kafka.records(&fixture.topic).remove(0).key;
+    fixture.kafka.send(&fixture.topic, &[ProducerRecord { key, ..ProducerRecord::default() }]);
+    run.task("resume")?;
+    run.step(|| {
+        wait::within(DELIVERY_TIMEOUT, "the table differs", || has_verdict("differs"))
+            .map_err(|error| NoAnswer(error.to_string()).into())
+    })
 }
 
 fn compare(run: &Run<'_>, inserts: usize, result: &str) -> Result<()> {

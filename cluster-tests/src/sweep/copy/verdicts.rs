@@ -6,7 +6,7 @@ use serde_json::Value;
 use tidewire_testbed::wait;
 
 use super::{FIRST, Fixture, write};
-use crate::sweep::run::{NoAnswer, Run};
+use crate::sweep::run::{COMMAND_TIMEOUT, NoAnswer, Run};
 
 const SCHEDULE: &str = "verifyInterval: 1s";
 
@@ -21,6 +21,23 @@ pub(super) fn sample(run: &Run<'_>) -> Result<()> {
     fixture.expected.extend(FIRST.end..fixture.end);
     run.repeat(|| run.catch_up())?;
     compare(fixture, "sampled")
+}
+
+/// A request that fails must not explain the deletion of records, so the next owner reports it.
+pub(super) fn deletion_during_a_pause(run: &Run<'_>) -> Result<()> {
+    let fixture = Fixture::running(run, "verifyInterval: 1h")?;
+    let result = || -> Result<Value> {
+        Ok(run.lane.cluster.task(run.name)?["verdicts"][run.name]["result"].clone())
+    };
+    wait::until("the topic matches", || result().map(|result| result == "matched"))?;
+    run.task("pause --wait")?;
+    fixture.target.delete_records(run.name, 0, 6)?;
+    run.task("resume")?;
+    run.step(|| {
+        let differs = || result().map(|result| result == "differs");
+        wait::within(COMMAND_TIMEOUT * 2, "the topic differs", differs)
+            .map_err(|error| NoAnswer(error.to_string()).into())
+    })
 }
 
 fn compare(mut fixture: Fixture<'_>, result: &str) -> Result<()> {

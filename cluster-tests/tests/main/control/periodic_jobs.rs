@@ -99,8 +99,8 @@ fn each_job_of_a_copy_is_a_problem_while_it_fails_or_hangs() -> Result<()> {
 
 #[test]
 fn manual_lists_the_same_jobs() {
-    let page = include_str!("../../../../docs/guides/monitoring.md");
-    let section = page.split("### Periodic jobs").nth(1).unwrap().split("###").next().unwrap();
+    let page = include_str!("../../../../docs/reference/problems.md");
+    let section = page.split("## Periodic jobs").nth(1).unwrap();
     let first_cells = section.lines().filter_map(|line| line.split('|').nth(1)).skip(2);
     let listed = first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
     let tested = POSTGRES_JOBS.iter().chain(COPY_JOBS).copied();

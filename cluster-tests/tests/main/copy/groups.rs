@@ -114,6 +114,25 @@ fn consumer_group_resumes_on_target_at_translated_offsets() {
 }
 
 #[test]
+fn group_that_has_committed_on_the_target_and_goes_on_reading_the_source_is_a_problem() {
+    let cluster = TestCluster::with_flag("failing_job=1s");
+    let task = CopyTask::between(Broker::lease(), Broker::lease(), cluster);
+    super::fill(&task.source, "orders", 1, 20);
+    task.source.commit("app-tried", "orders", 3, "");
+    task.start(&format!("{SYNC}\n{TOPICS}"));
+    until("the group is synchronized", || !target_offsets(&task, "app-tried").is_empty());
+
+    task.target.commit("app-tried", "dr.orders", 5, "");
+    task.source.commit("app-tried", "orders", 15, "");
+    let problem = task.wait_for_cause("group_sync");
+    assert_mentions(&problem.to_string(), &["consumer group app-tried", "--delete-offsets"]);
+
+    // The consumers have moved once they are past what they had read on the source.
+    task.target.commit("app-tried", "dr.orders", 20, "");
+    task.wait_for(|status| status["problemCount"] == 0);
+}
+
+#[test]
 fn drained_group_is_translated_across_many_aborted_records() {
     let task = CopyTask::new(1);
     task.source.create_topic("orders", 2, &[]).unwrap();

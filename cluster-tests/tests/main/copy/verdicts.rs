@@ -8,10 +8,14 @@ const COPY_AGAIN: [&str; 3] = ["pause", "rewind", "resume"];
 
 /// Starts a copy of 100 records in `orders`, and waits until that has matched.
 fn start_matched() -> CopyTask {
+    start_matched_with("shards: 1")
+}
+
+fn start_matched_with(lines: &str) -> CopyTask {
     let cluster = TestCluster::with_flag("target_log_poll=1s,open_transaction=2s");
     let task = CopyTask::between(Broker::lease(), Broker::lease(), cluster);
     fill(&task.source, "orders", 1, 100);
-    task.start("shards: 1");
+    task.start(lines);
     wait_for_verdict(&task, "matched");
     task
 }
@@ -39,6 +43,36 @@ fn deleted_copies_are_a_problem_until_they_are_copied_again() -> Result<()> {
     assert_eq!(wait_for_verdict(&task, "sampled")["problemCount"], 0);
     task.exits("verify", 1, &[]);
     assert_eq!(wait_for_verdict(&task, "sampled")["problemCount"], 0, "the repeats are no problem");
+    task.run("cutover --dry-run");
+    Ok(())
+}
+
+#[test]
+fn size_limit_that_is_far_from_reached_explains_no_deletion() -> Result<()> {
+    let task = start_matched_with("shards: 1\nnewTopics.configs: {retention.bytes: '1073741824'}");
+    assert_eq!(task.target.config_overrides("orders")?["retention.bytes"], "1073741824");
+    task.target.delete_records("orders", 0, 60)?;
+    assert_mentions(&task.wait_for_cause("differs").to_string(), &["60 missing records"]);
+    assert_mentions(&blocking_findings(&task, "--dry-run").0.to_string(), &["purged:orders/0"]);
+    Ok(())
+}
+
+#[test]
+fn cutover_passes_after_old_records_of_transactions_have_expired_in_the_target() -> Result<()> {
+    let task = CopyTask::between(Broker::lease(), Broker::lease(), TestCluster::start(1, 1));
+    task.source.create_topic("orders", 1, &[("retention.ms", "-1")])?;
+    let mut writer = Writer::start(&task.source, "none", Some("history"))?;
+    for number in 0..5 {
+        let old = ProducerRecord { timestamp: Some(1_000_000), ..ProducerRecord::value([number]) };
+        writer.begin()?;
+        writer.send("orders", &vec![old; 10])?;
+        writer.commit()?;
+    }
+    task.start("shards: 1");
+    task.prove(&["orders"]);
+
+    task.target.alter_topic_config("orders", &[("retention.ms", Some("604800000"))])?;
+    task.target.delete_records("orders", 0, 45)?;
     task.run("cutover --dry-run");
     Ok(())
 }

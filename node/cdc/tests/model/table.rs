@@ -7,7 +7,7 @@ use tidewire_cdc::tables::table_state::{
     Comparer, RowDifferences, TableEvent, TableFinding, TableStates,
 };
 use tidewire_shared::{
-    DriftCause, RepairFailure, RepairPhase, Resolution, ScanRange, SnapshotPhase, TableOid,
+    DriftCause, RepairFailure, RepairPhase, ScanRange, SnapshotPhase, TableOid,
     TablePositions, WallTime,
 };
 
@@ -226,27 +226,4 @@ fn wrong_topic_never_looks_healthy_and_a_repair_always_suffices() {
 #[test]
 fn model_detects_a_check_that_is_older_than_its_warning() {
     assert!(explore(true).is_err());
-}
-
-/// The page has the description of each event, and the cause supplies the other columns.
-#[test]
-fn table_of_warnings_is_current() {
-    const HEADING: &str = "| `cause` | Event | Class |\n|---|---|---|\n";
-    let page = expect_test::expect_file!["../../../../docs/guides/repair.md"];
-    let text = page.data();
-    let (before, rest) = text.split_once(HEADING).unwrap();
-    let (rows, after) = rest.split_once("\n\n").unwrap();
-
-    let row = |cause: &DriftCause| {
-        let start = format!("| `{}` | ", cause.as_str());
-        let cells = rows.lines().find_map(|line| line.strip_prefix(&start));
-        let (event, _) = cells.expect(&start).split_once(" |").unwrap();
-        let class = <&str>::from(cause.class()).replace('_', " ");
-        let is_manual = cause.is_resolved_by(Resolution::Repair) && !cause.starts_repair();
-        let repair = if is_manual { "; no automatic repair" } else { "" };
-        let health = if cause.degrades_task() { "; `degraded`" } else { "" };
-        format!("{start}{event} | {class}{repair}{health} |\n")
-    };
-    let rows = String::from_iter(DriftCause::ALL.iter().map(row));
-    page.assert_eq(&format!("{before}{HEADING}{rows}\n{after}"));
 }

@@ -256,3 +256,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn copies_of_compacted_records_are_no_difference_under_any_later_policy() {
+    let [first_one, old, other, new] = [(1, 6), (2, 7), (3, 8), (4, 7)].map(|(at, key)| (at, key, Some(0)));
+    // With a step of 2, the source has an offset without a record after each record.
+    let extra = |step, copies: Range<i64>| {
+        let source = FakeLog { entries: vec![first_one, other, new], step, next: 0 };
+        let target = FakeLog { entries: vec![first_one, old, other, new], step: 1, next: 0 };
+        let comparison = Comparison::new(source, target, strict(), 8);
+        Comparison { copies: vec![copies], ..comparison }.run(&[]).unwrap()
+    };
+    assert_eq!(first(extra(2, 0..4)), None);
+    assert_eq!(extra(2, 2..4).extra, 1, "another producer has written the record");
+    assert_eq!(extra(1, 0..4).extra, 1, "the source never had the record");
+}

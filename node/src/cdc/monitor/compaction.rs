@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_shared::status::job::JobName;
 use tidewire_cdc::checks::topic_settings::{compacts_topics, inherited_policy_problem};
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
@@ -110,7 +111,7 @@ impl PolicyMonitor {
 
 impl PeriodicPart for PolicyMonitor {
     const JOB: &'static PeriodicJob =
-        &PeriodicJob::new("cleanup_policies", "a change of a cleanup policy would go unnoticed");
+        &PeriodicJob::new(JobName::CleanupPolicies, "a change of a cleanup policy would go unnoticed");
 
     async fn pause(&mut self) {
         let described_count = self.described_count;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_shared::status::job::JobName;
 use tidewire_cdc::replication::topology::{CopyTracker, FailoverCheck};
 use tidewire_cdc::values::facts::{HostFacts, Topology};
 use tidewire_postgres::Sql;
@@ -27,7 +28,7 @@ use crate::timing::TIMING;
 const MAX_MISSED: u32 = 3;
 
 static JOB: PeriodicJob =
-    PeriodicJob::new("source_hosts", "whether the task would survive a failover is unknown");
+    PeriodicJob::new(JobName::SourceHosts, "whether the task would survive a failover is unknown");
 
 /// The WAL poll's side of a [`HostMonitor`].
 pub(super) struct HostsLink {
@@ -119,7 +120,7 @@ impl HostMonitor {
 
 impl PeriodicPart for HostMonitor {
     const JOB: &'static PeriodicJob =
-        &PeriodicJob::new("slot_copies", "a stale copy of the slot may retain WAL on another host");
+        &PeriodicJob::new(JobName::SlotCopies, "a stale copy of the slot may retain WAL on another host");
     const STARTS_AT_ONCE: bool = false;
 
     /// Waits until the WAL poll sends the primary's state.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidewire_shared::status::job::JobName;
 use tidewire_cdc::replication::reconnect::restart_on_disk;
 use tidewire_cdc::values::facts::SlotFacts;
 use tidewire_delivery::obstacles::ObstacleSide;
@@ -136,7 +137,7 @@ impl WalMonitor {
 
 impl PeriodicPart for WalMonitor {
     const JOB: &'static PeriodicJob =
-        &PeriodicJob::new("source_wal", "the delay and the retained WAL are unknown");
+        &PeriodicJob::new(JobName::SourceWal, "the delay and the retained WAL are unknown");
 
     async fn pause(&mut self) {
         tokio::time::sleep(WAL_POLL_INTERVAL).await;

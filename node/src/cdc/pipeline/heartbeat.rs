@@ -1,5 +1,6 @@
 //! The part that writes heartbeats to the source.
 
+use tidewire_shared::status::job::JobName;
 use tidewire_postgres::heartbeat::SourceHeartbeats;
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +16,7 @@ pub(crate) struct HeartbeatWriter {
 
 impl PeriodicPart for HeartbeatWriter {
     const JOB: &'static PeriodicJob =
-        &PeriodicJob::new("heartbeat", "heartbeats are not being written");
+        &PeriodicJob::new(JobName::Heartbeat, "heartbeats are not being written");
     const STARTS_AT_ONCE: bool = false;
 
     async fn pause(&mut self) {

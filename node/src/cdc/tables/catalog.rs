@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use tidewire_shared::status::job::JobName;
 use tidewire_cdc::stream::catalog::{CatalogObservation, ObservedTable, ReviewedRestrictions};
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
@@ -22,7 +23,7 @@ use crate::runtime::jobs::{JobReporter, PeriodicJob};
 const DESCRIBED_TABLES: usize = 500;
 
 static JOB: PeriodicJob =
-    PeriodicJob::new("source_catalog", "changes that the WAL does not carry would go unnoticed");
+    PeriodicJob::new(JobName::SourceCatalog, "changes that the WAL does not carry would go unnoticed");
 
 pub(super) struct CatalogMonitor {
     monitor: Arc<SourceMonitor>,

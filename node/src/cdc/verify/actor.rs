@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use tidewire_shared::status::job::JobName;
 use tidewire_cdc::checks::backfill::periodic::ComparisonPlan;
 use tidewire_cdc::checks::backfill::{ComparisonMode, ComparisonRequest, IDLE_INTERVAL};
 use tidewire_cdc::checks::verify::TableHistory;
@@ -40,7 +41,7 @@ const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_mins(10);
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 
-static JOB: PeriodicJob = PeriodicJob::new("comparisons", "a wrong topic would go unnoticed");
+static JOB: PeriodicJob = PeriodicJob::new(JobName::Comparisons, "a wrong topic would go unnoticed");
 
 /// The actor of a shard, before its first pipeline.
 pub(crate) struct ComparisonActor {

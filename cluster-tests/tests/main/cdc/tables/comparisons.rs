@@ -290,6 +290,114 @@ fn records_that_others_write_during_a_pause_are_noticed() {
     task.wait_for_cause("unexplained");
 }
 
+/// Starts a task that compares a table of three rows hourly, and waits for the first match.
+fn start_hourly(name: &str, schema: &str, lines: &str) -> CdcTask {
+    let schema = format!("{schema}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 3) g");
+    let builder = CdcTask::named(name).cluster(TestCluster::with_flag("target_log_poll=1s"));
+    let task = builder.schema(&schema).with(DEBEZIUM).with(KEYS).with(lines).start();
+    last_match(&task, "t");
+    task
+}
+
+/// Kills the task's only node, does something meanwhile, and starts the node again.
+fn while_killed(task: &mut CdcTask, meanwhile: impl FnOnce(&CdcTask)) {
+    let node = task.cluster.owner(&task.name).unwrap().name;
+    task.cluster.kill(&node).unwrap();
+    meanwhile(task);
+    task.cluster.restart(&node).unwrap();
+}
+
+fn tombstone(id: i32) -> ProducerRecord {
+    let key = Some(json!({"id": id}).to_string().into_bytes());
+    ProducerRecord { key, ..ProducerRecord::default() }
+}
+
+#[test]
+fn tombstone_that_is_written_while_the_node_is_down_is_noticed() {
+    let mut task = start_hourly("compared-down", TABLE, "");
+    let topic = topic_of(&task);
+    while_killed(&mut task, |task| drop(task.kafka.send(&topic, &[tombstone(2)])));
+    assert_mentions(&task.wait_for_cause("unexplained").to_string(), &["1 missing row"]);
+}
+
+#[test]
+fn young_records_that_are_deleted_while_the_node_is_down_do_not_count_as_expired() {
+    let mut task = start_hourly("compared-purged", TABLE, "");
+    let topic = topic_of(&task);
+    while_killed(&mut task, |task| task.kafka.delete_records(&topic, 0, 2).unwrap());
+    let problem = task.wait_for_cause("unexplained").to_string();
+    assert_mentions(&problem, &["2 missing rows", "before their retention had passed"]);
+}
+
+#[test]
+fn aborted_records_are_no_signal_and_delay_none() -> Result<()> {
+    let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
+    let task = start_hourly("compared-aborted", &schema, "");
+    let [first_match, match_of_u] = ["t", "u"].map(|table| last_match(&task, table));
+    let topic = topic_of(&task);
+    let mut monitor = Writer::start(&task.kafka, "none", Some("compared-aborted-monitor"))?;
+    for _ in 0..3 {
+        monitor.begin()?;
+        monitor.send(&topic, &[tombstone(1)])?;
+        monitor.abort()?;
+    }
+
+    // A later signal of another table shows that the polls have passed the aborted records.
+    let other = table_status(&task.status(), "u")["topic"].as_str().unwrap().to_owned();
+    task.kafka.send(&other, &[tombstone(1)]);
+    next_match(&task, "u", &match_of_u);
+    assert_eq!(last_match(&task, "t"), first_match);
+
+    task.kafka.send(&topic, &[tombstone(2)]);
+    task.wait_for_cause("unexplained");
+    Ok(())
+}
+
+#[test]
+fn difference_of_task_verify_is_the_verdict_at_once_and_outlasts_a_kill() {
+    let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 3) g");
+    let builder = CdcTask::named("compared-at-once").cluster(TestCluster::start(1, 1));
+    let builder = builder.schema(&schema).with(DEBEZIUM).with(KEYS);
+    let mut task = builder.with("snapshot.verifyInterval: none").start();
+    task.catch_up();
+    alter_topic(&task, &topic_of(&task));
+
+    task.exits("verify", 1, &[]);
+    task.sql("CREATE TABLE u (LIKE t INCLUDING ALL)");
+    while_killed(&mut task, |_| {});
+    let table = wait_for_drift(&task, "t", "unexplained");
+    assert_eq!(table["verdict"]["result"], "differs", "{table}");
+}
+
+#[test]
+fn repeated_record_of_a_table_without_a_key_is_a_difference() {
+    let schema = "CREATE TABLE t (id int, note text); ALTER TABLE t REPLICA IDENTITY FULL";
+    let task = start_hourly("compared-repeated", schema, "");
+    let topic = topic_of(&task);
+    let Record { key, value, .. } = task.kafka.records(&topic).remove(0);
+    task.kafka.send(&topic, &[ProducerRecord { key, value, ..ProducerRecord::default() }]);
+    assert_mentions(&task.wait_for_cause("unexplained").to_string(), &["1 extra row"]);
+    task.exits("verify", 1, &[]);
+}
+
+#[test]
+fn truncate_that_is_delivered_causes_no_warning_and_no_repair() {
+    let mut task = start_hourly("compared-truncated", TABLE, "");
+    for rows in 4..=6 {
+        task.sql(&format!("TRUNCATE t; INSERT INTO t SELECT generate_series(1, {rows})"));
+        wait_for_table(&task, "t", |table| {
+            assert_eq!(items(&table["drift"]).count(), 0, "{table}");
+            table["verdict"]["reason"] == format!("{rows} rows")
+        });
+    }
+    assert_topic_equals(&mut task, "t");
+
+    // The rewrite has the transaction of the truncate.
+    task.sql("TRUNCATE t; INSERT INTO t VALUES (1, 'x'); ALTER TABLE t ALTER note TYPE text USING 'y'");
+    task.wait_for_log(&["is repaired: 1 written"]);
+    assert_eq!(task.run("logs").matches("truncated").count(), 1, "{}", task.run("logs"));
+}
+
 #[test]
 fn task_verify_writes_the_verdict_of_a_task_without_a_schedule() {
     let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 3) g");
