@@ -5,6 +5,7 @@ mod bad_records;
 pub(crate) mod clean_up;
 pub(crate) mod clients;
 mod codecs;
+pub(crate) mod compare;
 pub(crate) mod cutover;
 mod deletions;
 mod delivery;
@@ -31,7 +32,6 @@ pub(crate) mod succession;
 mod target_ends;
 pub(crate) mod translate;
 mod truncation;
-pub(crate) mod verify;
 pub(crate) mod work_order;
 
 /// Returns the size of a record's key, value or header value, which is 0 for null.

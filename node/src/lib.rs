@@ -3,7 +3,8 @@
 //! * `agent`: the control-plane client, on a dedicated thread.
 //! * `shard`: shard supervision, the startup sequence and retries.
 //! * `cdc`, `copy`: the routes from PostgreSQL and from Kafka. They never import each other.
-//! * `runtime`: code common to both routes, such as the thread that commits Kafka transactions.
+//! * `runtime`: the actors and pipelines of both routes.
+//! * `target`: the producers, positions and monitors with which both routes write to Kafka.
 //! * `work_order`: prechecks, cleanups and other requests from the leader.
 //! * [`standalone`]: what `tidewire init` and `tidewire run` find out without a cluster.
 //! * `task_log`: per-task log lines, which are forwarded to the leader.
@@ -26,6 +27,7 @@ mod run;
 mod runtime;
 mod shard;
 pub mod standalone;
+mod target;
 mod task_log;
 mod timing;
 mod work_order;

@@ -20,10 +20,10 @@ use crate::arbiters::Arbiters;
 use crate::config::NodeConfig;
 use crate::leader::LeaderClient;
 use crate::lease::Lease;
-use crate::runtime::lineage::LineageChecker;
 use crate::shard::ReportBoard;
 use crate::shard::manager::{COMMAND_CAPACITY, ShardManager};
 use crate::shard::supervisor::NodeContext;
+use crate::target::lineage::LineageChecker;
 use crate::task_log::TaskLog;
 
 /// Tokio worker threads for status updates and monitors. Stages and blocking calls have their own

@@ -17,7 +17,7 @@ use tidewire_shared::{
     Acknowledgement, Epoch, Fault, FaultKind, Remedy, ShardId, TaskId, TaskSpec,
 };
 
-use crate::cdc::verify::VerifyOrder;
+use crate::cdc::compare::VerifyOrder;
 use crate::runtime::assignment::{ShardAssignment, generations, rank, shard_id, unreadable};
 use crate::runtime::status::StatusRecorder;
 

@@ -5,7 +5,7 @@ mod abandoned;
 mod heartbeat;
 mod predecessor;
 
-use tidewire_cdc::checks::setup::DatabaseInventory;
+use tidewire_cdc::precheck::setup::DatabaseInventory;
 use tidewire_delivery::facts::KafkaRelease;
 use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::precheck::CONNECT_TIMEOUT;

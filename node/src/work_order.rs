@@ -28,17 +28,17 @@ use tidewire_shared::{
 use tidewire_supervisor::fault_point;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::cdc::verify::VerifyOrder;
+use crate::cdc::compare::VerifyOrder;
 use crate::cdc::work_order::clean_up::{CleanUpOccasion, clean_source};
 use crate::cdc::work_order::reposition::{ExecutingNode, release_slot};
 use crate::clock::wall_now;
 use crate::copy::groups::failback;
 use crate::drill::DrillRoles;
 use crate::runtime::blocking::blocking;
-use crate::runtime::earlier_position::TaskOrigin;
 use crate::runtime::verification::{ComparisonQueue, abandoned};
 use crate::runtime::work_order::{first_shard, parse};
 use crate::shard::ShardCommand;
+use crate::target::earlier_position::TaskOrigin;
 use crate::task_log::TaskLog;
 use crate::{addresses, cdc, copy};
 
@@ -99,7 +99,9 @@ pub(crate) async fn run(
         Some(Work::ProbeRoute(order)) => probe::run(order).await.map(Outcome::RouteProbed),
         Some(Work::Tail(order)) => tail::read(order).await.map(Outcome::Tail),
         Some(Work::Compare(order)) => compare::run(order).await.map(Outcome::Compare),
-        Some(Work::Verify(order)) => verify(node, cluster, resources, order).await.map(Outcome::Verify),
+        Some(Work::Verify(order)) => {
+            verify(node, cluster, resources, order).await.map(Outcome::Verify)
+        }
         Some(Work::Cutover(order)) if order.is_survey => {
             survey_groups(cluster.clone(), order).await.map(Outcome::Cutover)
         }
@@ -188,7 +190,7 @@ async fn verify(
     if parse(start.spec.clone())?.as_copy().is_some() {
         let cluster = cluster.clone();
         let queue = resources.comparisons.clone();
-        blocking(move || copy::verify::start(&queue, &cluster, id, start)).await?;
+        blocking(move || copy::compare::start(&queue, &cluster, id, start)).await?;
     } else {
         let shard = first_shard(&start.task_id)?;
         let (reply, started) = oneshot::channel();

@@ -32,10 +32,19 @@ const CRATE_LAYERS: [(&str, &[&str]); 6] = [
     ("coordinator", &["shared", "proto"]),
     ("node", &["shared", "proto"]),
 ];
-/// Folders and all their modules, each of which may import only earlier ones. Tests are exempt.
-const LAYERS: &[(&str, &str)] = &[
-    ("coordinator/core/src", "state apply leader"),
-    ("node/cdc/src", "values tables replication stream checks"),
+/// Folders, and all their modules in layers. No module imports a later layer. Tests are exempt.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("coordinator/core/src", &["state", "apply", "leader"]),
+    (
+        "node/cdc/src",
+        &[
+            "values",
+            "tables",
+            "replication",
+            "decode snapshot encode consumer stream catalog recovery",
+            "snapshot/backfill compare plan topic_settings precheck",
+        ],
+    ),
 ];
 /// Other limits: a folder or file, and the modules of its crate that it must not import.
 /// A folder includes the file of the same name. Tests are exempt.
@@ -88,8 +97,8 @@ pub(crate) fn findings(root: &Path) -> Result<Vec<String>> {
         }
     }
 
-    for (folder, order) in LAYERS {
-        findings.extend(layer_findings(&sources, folder, order)?);
+    for (folder, layers) in LAYERS {
+        findings.extend(layer_findings(&sources, folder, layers)?);
     }
     for (scope, modules) in FORBIDDEN_IMPORTS {
         findings.extend(import_findings(&sources, scope, modules)?);
@@ -106,15 +115,25 @@ fn is_in_scope(path: &str, scope: &str) -> bool {
     path.strip_prefix(scope).is_some_and(|rest| rest == ".rs" || rest.starts_with('/'))
 }
 
-/// Reports the files of `folder` whose module is not in `order`, or imports a later one.
-fn layer_findings(sources: &Sources<'_>, folder: &str, order: &str) -> Result<Vec<String>> {
-    let scopes: Vec<_> = order.split_whitespace().map(|name| format!("{folder}/{name}")).collect();
-    let modules: Vec<_> = scopes.iter().map(|scope| module_of(scope).join("::")).collect();
-    let modules: Vec<_> = modules.iter().map(String::as_str).collect();
+/// Reports the files of `folder` whose module is in none of `layers`, or imports a later layer.
+fn layer_findings(sources: &Sources<'_>, folder: &str, layers: &[&str]) -> Result<Vec<String>> {
+    let scopes_of = |layers: &[&str]| -> Vec<String> {
+        let names = layers.iter().flat_map(|layer| layer.split_whitespace());
+        names.map(|name| format!("{folder}/{name}")).collect()
+    };
     let mut findings = Vec::new();
-    for (index, scope) in scopes.iter().enumerate() {
-        findings.extend(import_findings(sources, scope, &modules[index + 1..])?);
+    for index in 0..layers.len() {
+        let later = scopes_of(&layers[index + 1..]);
+        let modules: Vec<_> = later.iter().map(|scope| module_of(scope).join("::")).collect();
+        let modules: Vec<_> = modules.iter().map(String::as_str).collect();
+        // A module can contain one that belongs to a later layer.
+        let mut earlier = sources.clone();
+        earlier.retain(|path, _| !later.iter().any(|scope| is_in_scope(path, scope)));
+        for scope in scopes_of(&layers[index..=index]) {
+            findings.extend(import_findings(&earlier, &scope, &modules)?);
+        }
     }
+    let scopes = scopes_of(layers);
     for path in sources.keys().filter(|path| is_in_scope(path, folder)) {
         let is_parent = module_of(path) == module_of(folder);
         if !is_parent && !scopes.iter().any(|scope| is_in_scope(path, scope)) {
@@ -172,9 +191,11 @@ fn without_unit_tests(text: &str) -> &str {
     text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()
 }
 
-/// Returns the Rust paths in a file, with `a::{b, c}` expanded. Skips comments and unit tests.
+/// Returns the Rust paths in a file, with `a::{b, c}` expanded. Skips comments, unit tests and
+/// declarations of modules.
 fn paths_in(text: &str) -> BTreeSet<String> {
     let lines = without_unit_tests(text).lines().filter_map(|line| line.split("//").next());
+    let lines = lines.filter(|line| !line.starts_with("pub mod "));
     let (mut paths, mut prefixes, mut path) = (BTreeSet::new(), Vec::new(), String::new());
     for letter in lines.flat_map(|line| line.chars().chain(['\n'])) {
         if letter.is_alphanumeric() || matches!(letter, '_' | ':') {
@@ -396,7 +417,7 @@ mod tests {
                 ("c/src/f/high.rs", "use super::low::Data;".into()),
             ]);
             sources.insert(path, text.into());
-            layer_findings(&sources, "c/src/f", "low high").unwrap()
+            layer_findings(&sources, "c/src/f", &["low", "high"]).unwrap()
         };
         assert_eq!(check("c/src/f/low/a.rs", "use super::high;"), Vec::<String>::new());
         for (import, name) in [
@@ -409,7 +430,24 @@ mod tests {
             assert_eq!(findings, [format!("c/src/f/low.rs: must not import `{name}`")]);
         }
         assert_eq!(check("c/src/f/lower.rs", "").len(), 1, "an unlisted module");
-        assert!(layer_findings(&Sources::new(), "c/src/f", "low").is_err(), "a missing module");
+        assert!(layer_findings(&Sources::new(), "c/src/f", &["low"]).is_err(), "a missing module");
+    }
+
+    #[test]
+    fn module_can_contain_a_later_layer() {
+        let sources = Sources::from([
+            (
+                "c/src/low.rs",
+                "pub mod high;
+use crate::peer::A;"
+                    .into(),
+            ),
+            ("c/src/low/high.rs", "use crate::top::B;".into()),
+            ("c/src/peer.rs", "use crate::low::high::C;".into()),
+            ("c/src/top.rs", "use crate::low::high::C;".into()),
+        ]);
+        let findings = layer_findings(&sources, "c/src", &["low peer", "low/high top"]).unwrap();
+        assert_eq!(findings, ["c/src/peer.rs: must not import `low::high`"]);
     }
 
     #[test]

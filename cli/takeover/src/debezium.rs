@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use position::{DebeziumOffset, PartitionTail, TakeoverStart};
 use serde_json::{Value, json};
 use shape::ObservedRecordShape;
-use tidewire_cdc::checks::precheck::unusable_slot;
+use tidewire_cdc::precheck::unusable_slot;
 use tidewire_cdc::replication::publish::operation_names;
 use tidewire_cdc::values::envelope::{EnvelopeReader, RecordProvenance, payload};
 use tidewire_cdc::values::facts::{PublicationFacts, SlotFacts};

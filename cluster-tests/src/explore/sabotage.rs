@@ -148,7 +148,8 @@ impl<'e> Saboteur<'e> {
             Verb::Purge | Verb::Overwrite | Verb::Add | Verb::DropChanges => {
                 let (object, occasion) = argument.split_once(' ').unwrap_or((argument, ""));
                 let object = object.parse().context("the number of a table or topic")?;
-                let occasion = if occasion.is_empty() { Occasion::default() } else { occasion.parse()? };
+                let occasion =
+                    if occasion.is_empty() { Occasion::default() } else { occasion.parse()? };
                 self.damage(*verb, object, occasion)?;
                 self.cluster.wait(&self.task, "caught-up", TIMEOUT)?;
             }
@@ -176,7 +177,11 @@ impl<'e> Saboteur<'e> {
     }
 
     /// Does `act` on an `occasion`, after which the task runs again.
-    fn on(&mut self, occasion: Occasion, act: impl FnOnce(&Victim<'_>) -> Result<()>) -> Result<()> {
+    fn on(
+        &mut self,
+        occasion: Occasion,
+        act: impl FnOnce(&Victim<'_>) -> Result<()>,
+    ) -> Result<()> {
         match occasion {
             Occasion::WhileRunning => act(&self.victim),
             Occasion::DuringStop => self.without_nodes(TestCluster::stop, |saboteur| {

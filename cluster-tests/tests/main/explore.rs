@@ -159,7 +159,8 @@ fn every_act_of_a_saboteur_is_noticed() -> Result<()> {
 
 #[test]
 fn act_of_a_saboteur_is_noticed_on_every_occasion() -> Result<()> {
-    let acts = "purge 1 during-pause\noverwrite 2 before-move\nadd 3 before-kill\nadd 4 during-stop";
+    let acts =
+        "purge 1 during-pause\noverwrite 2 before-move\nadd 3 before-kill\nadd 4 during-stop";
     let scripts = ["postgres", "kafka"].map(|route| format!("sabotage {route}\n{acts}").parse());
     run_clean(&scripts.into_iter().collect::<Result<Vec<_>>>()?)
 }

@@ -8,9 +8,9 @@ use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use stream::{Stream, described, facts, name, options, primary_key, text};
+use tidewire_cdc::decode::{ChangeDecoder, DecoderOptions};
+use tidewire_cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
-use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_shared::TableOid;
 use tidewire_shared::documents::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,

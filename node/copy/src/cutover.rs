@@ -12,7 +12,7 @@ use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::offset_map::RecordCount;
-use super::verify::copy_again;
+use crate::compare::copy_again;
 
 /// The topics that Kafka and Tidewire keep in every cluster.
 const INTERNAL_TOPICS: [&str; 4] =

@@ -7,6 +7,7 @@
 mod acls;
 pub mod batch_read;
 mod blocks;
+pub mod compare;
 mod configs;
 pub mod cutover;
 mod dead_letter;
@@ -30,7 +31,6 @@ pub mod schemas;
 mod start;
 mod target_limits;
 mod tombstones;
-pub mod verify;
 mod waiting;
 
 pub use acls::{Acl, MissingAcls, missing_acls};

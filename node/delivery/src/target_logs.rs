@@ -97,9 +97,10 @@ impl TargetLogs {
         let Some(topic) = self.topics.get(name).filter(|topic| topic.id == id) else {
             return StoredLog::default();
         };
-        let ends = topic.partitions.iter().filter_map(|(partition, log)| {
-            Some((*partition, log.stored_end(self.transactions)?))
-        });
+        let ends = topic
+            .partitions
+            .iter()
+            .filter_map(|(partition, log)| Some((*partition, log.stored_end(self.transactions)?)));
         let first = (name.to_owned(), LogSignal::Truncated);
         let pending = self.pending.range(first..).take_while(|((other, _), _)| other == name);
         let has_gaps = topic.partitions.values().any(|log| log.has_gaps());

@@ -5,8 +5,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
-use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
+use tidewire_cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_shared::Lsn;
 use tidewire_shared::documents::spec::{

@@ -1,4 +1,4 @@
-//! Reads the facts from which [`Assessor`](tidewire_cdc::checks::assess::Assessor) finds a table's
+//! Reads the facts from which [`Assessor`](tidewire_cdc::precheck::assess::Assessor) finds a table's
 //! problems.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -15,9 +15,9 @@ pub use charset::charset;
 use futures::future::try_join;
 pub use listing::{column_names, list, list_unlogged, list_with_unlogged, schemas, unseen_names};
 pub use storage::{money_scale, storage, versions};
-use tidewire_cdc::checks::topic_settings::TableKeys;
-use tidewire_cdc::stream::decode::TableLookup;
-use tidewire_cdc::stream::snapshot::scan_key;
+use tidewire_cdc::decode::TableLookup;
+use tidewire_cdc::snapshot::scan_key;
+use tidewire_cdc::topic_settings::TableKeys;
 use tidewire_cdc::values::facts::{
     ColumnFacts, POLARDB_ROWID, RelationKind, TableFacts, TypeFacts, UniqueKey,
 };

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_cdc::checks::precheck::{enable_logical_wal, grant_replication};
+use tidewire_cdc::precheck::{enable_logical_wal, grant_replication};
 use tidewire_cdc::replication::topology::allows_logical_slots;
 use tidewire_cdc::values::identifier::identifier;
 use tidewire_shared::Fault;

@@ -28,7 +28,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tidewire_cdc::checks::precheck::MANAGED_SLOT_PREFIX;
+use tidewire_cdc::precheck::MANAGED_SLOT_PREFIX;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 use tokio::sync::{Notify, watch};

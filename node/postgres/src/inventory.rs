@@ -1,6 +1,6 @@
 //! Describes a whole database for `tidewire init`.
 
-use tidewire_cdc::checks::setup::DatabaseInventory;
+use tidewire_cdc::precheck::setup::DatabaseInventory;
 use tidewire_cdc::replication::publish::publishes_roots;
 use tidewire_shared::Fault;
 

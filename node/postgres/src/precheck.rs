@@ -5,7 +5,7 @@ mod environment;
 use std::time::Duration;
 
 use futures::future::try_join4;
-use tidewire_cdc::checks::precheck::is_too_old;
+use tidewire_cdc::precheck::is_too_old;
 use tidewire_cdc::values::facts::{
     Capacity, POLARDB_RESERVED_SENDERS, POLARDB_RESERVED_SLOTS, SourceEnvironment, SourcePrecheck,
 };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::message::backend::{DataRowBody, Header, Message};
-use tidewire_cdc::stream::decode::Charset;
+use tidewire_cdc::decode::Charset;
 use tidewire_cdc::values::oversized::{MessageShortener, RowMessage};
 use tidewire_shared::Fault;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use tidewire_cdc::stream::encode::AvroReader;
+use tidewire_cdc::encode::AvroReader;
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::Format;
 

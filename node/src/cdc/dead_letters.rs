@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_cdc::stream::encode::EncodeError;
+use tidewire_cdc::encode::EncodeError;
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::BadRecord;
 

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidewire_cdc::catalog::SchemaChange;
+use tidewire_cdc::encode::{EncodeError, EncodedBatch, EncodedRecord};
 use tidewire_cdc::replication::progress::{CdcProgress, StreamPosition};
-use tidewire_cdc::stream::catalog::SchemaChange;
-use tidewire_cdc::stream::encode::{EncodeError, EncodedBatch, EncodedRecord};
-use tidewire_cdc::stream::snapshot::awaits_reconnect;
+use tidewire_cdc::snapshot::awaits_reconnect;
 use tidewire_cdc::stream::table_set::{TableSet, TargetTopic};
 use tidewire_cdc::tables::objects::topic_patterns;
 use tidewire_delivery::pacing::{MAX_COMMIT_INTERVAL, SourceLag};
@@ -25,20 +25,20 @@ use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity, TableOid
 use tokio::sync::{Notify, watch};
 
 use self::sent::SentRecords;
-use super::backfill::TableStatus;
 use super::dead_letters::DeadLetterReporter;
 use super::monitor::WalEnd;
+use super::snapshot::TableStatus;
 use super::state::ShardContext;
 use crate::clock::wall_now;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, TransactionWriter};
 use crate::runtime::exit::RestartReason;
-use crate::runtime::monitor::WatchedPins;
 use crate::runtime::pool::BatchPool;
-use crate::runtime::positions::SealedPosition;
-use crate::runtime::sink::{OutgoingRecord, Sink};
 use crate::runtime::status::CommitStats;
-use crate::runtime::target::SinkTopic;
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::monitor::WatchedPins;
+use crate::target::positions::SealedPosition;
+use crate::target::sink::{OutgoingRecord, Sink};
+use crate::target::startup::SinkTopic;
 
 /// How long a reading of the source's WAL end stays valid. It is polled every second.
 const WAL_END_MAX_AGE: Duration = Duration::from_millis(2_500);

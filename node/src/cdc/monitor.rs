@@ -21,7 +21,7 @@ use self::compaction::PolicyMonitor;
 pub(crate) use self::compaction::cleanup_policies;
 use self::hosts::HostMonitor;
 use self::stream::WalMonitor;
-use super::backfill::{TableStatus, TrackerLink};
+use super::snapshot::{TableStatus, TrackerLink};
 use super::state::ShardContext;
 use super::tables::{OwnedTables, TableOwner};
 use crate::runtime::pipeline::Pipeline;

@@ -35,21 +35,21 @@ pub(super) use fetch::ValueFetcher;
 pub(super) use finish::PipelineFinish;
 pub(super) use heartbeat::HeartbeatWriter;
 use source::{SourceStage, Ticker};
-use tidewire_cdc::stream::decode::ChangeDecoder;
-use tidewire_cdc::stream::encode::EncodedBatch;
+use tidewire_cdc::decode::ChangeDecoder;
+use tidewire_cdc::encode::EncodedBatch;
 use tidewire_postgres::{ChangeReader, SourceConnector};
 use tokio::sync::mpsc;
 pub(super) use truncate::TruncateHandler;
 
-use super::backfill::{Backfills, TrackerLink};
 use super::delivery::PostgresWriter;
 use super::monitor::SourceMonitor;
+use super::snapshot::{Backfills, TrackerLink};
 use super::state::ShardContext;
 use super::tables::{OwnedTables, TableSetLink};
 use crate::runtime::delivery::DeliveryParts;
-use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::pool::BatchPool;
+use crate::target::monitor::TargetMonitor;
 
 /// The number of batches that can wait for the produce actor.
 const QUEUED_BATCHES: usize = 2;

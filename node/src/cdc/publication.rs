@@ -20,14 +20,14 @@ mod warnings;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use tidewire_cdc::checks::plan::{TableListing, TablePlan, TablePlanner};
-use tidewire_cdc::checks::topic_settings::TableKeys;
+use tidewire_cdc::plan::{TableListing, TablePlan, TablePlanner};
 use tidewire_cdc::replication::publish::{self, PublicationPlans};
-use tidewire_cdc::stream::snapshot::UnpublishedTable;
+use tidewire_cdc::snapshot::UnpublishedTable;
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::objects::{ListedTable, TopicNames};
 use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::topic_settings::TableKeys;
 use tidewire_cdc::values::facts::TableFacts;
 use tidewire_postgres::{Sql, catalog, publication};
 use tidewire_shared::documents::spec::{ObjectRule, PostgresTask, TableName, try_filter};

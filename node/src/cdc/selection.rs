@@ -7,8 +7,8 @@ mod restricted;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
-use tidewire_cdc::checks::assess::{Assessor, TableProblem, TableProblemKind};
-use tidewire_cdc::checks::plan::TableListing;
+use tidewire_cdc::plan::TableListing;
+use tidewire_cdc::precheck::assess::{Assessor, TableProblem, TableProblemKind};
 use tidewire_cdc::replication::publish::publishes_roots;
 use tidewire_cdc::tables::objects::{self, ExcludedPartitions, ListedTable};
 use tidewire_cdc::values::facts::{CHUNK_SCHEMA, PublicationFacts};

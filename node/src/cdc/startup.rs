@@ -14,7 +14,7 @@ use futures::future::join;
 use parts::CdcPipelineBuilder;
 pub(crate) use rewind::{RepositionGoal, StoppedCdcShard};
 use source::SourceSide;
-use tidewire_cdc::stream::encode::DeadLetterTopic;
+use tidewire_cdc::encode::DeadLetterTopic;
 use tidewire_cdc::tables::objects::{TopicNames, topic_patterns};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::{PinPolicy, StartupFact, StreamStart};
@@ -31,9 +31,9 @@ use crate::lease::Lease;
 use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::startup::RouteStartup;
-use crate::runtime::target::{TargetSide, existing, idempotence_for, step_out_of_order};
 use crate::runtime::telemetry::ShardTelemetry;
-use crate::runtime::writers::OwnerCheck;
+use crate::target::startup::{TargetSide, existing, idempotence_for, step_out_of_order};
+use crate::target::writers::OwnerCheck;
 
 /// The source and target state of a PostgreSQL shard during startup.
 pub(crate) struct PostgresStartup<'a> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidewire_cdc::checks::backfill::periodic::{ChangeCounts, is_busy};
+use tidewire_cdc::compare::schedule::{ChangeCounts, is_busy};
 use tidewire_cdc::replication::catch_up::StreamReason;
 use tidewire_cdc::replication::topology::CopyTracker;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
@@ -13,8 +13,8 @@ use tidewire_shared::{Fault, FaultKind, TableOid};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
+use super::compare::{RepairComparison, ShardComparisons};
 use super::tables::TopicDemand;
-use super::verify::{RepairComparison, ShardComparisons};
 use crate::leader::LeaderClient;
 use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::delivery::SharedSizeLimit;

@@ -20,11 +20,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_shared::status::job::JobName;
 use tidewire_cdc::stream::table_set::{TableRequests, TableSet};
 use tidewire_cdc::tables::objects::TopicNames;
 use tidewire_kafka::Idempotence;
 use tidewire_postgres::{Sql, server};
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, RetryClass, TableOid};
 use tidewire_supervisor::fault_point;
 use tokio::sync::watch;
@@ -38,14 +38,14 @@ use self::problems::TableProblems;
 use self::topic_request::UnchangedTopics;
 pub(crate) use self::topics::{ResolvedTopics, TopicDemand, TopicResolver, policy};
 use self::wake::{RoundKind, RoundTimer};
-use super::backfill::{TrackerLink, flush_wal};
 use super::monitor::SourceMonitor;
 use super::publication::SourceObjects;
+use super::snapshot::{TrackerLink, flush_wal};
 use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::periodic::PeriodicPart;
-use crate::runtime::target::needs_other_producer;
+use crate::target::startup::needs_other_producer;
 
 /// The most tables for which query plans are kept. With more tables, planning for their actual
 /// number saves more than it costs.
@@ -90,7 +90,8 @@ pub(crate) struct TableOwner {
 }
 
 impl PeriodicPart for TableOwner {
-    const JOB: &'static PeriodicJob = &PeriodicJob::new(JobName::SourceTables,
+    const JOB: &'static PeriodicJob = &PeriodicJob::new(
+        JobName::SourceTables,
         "new tables and changes of the publication would go unnoticed",
     );
 

@@ -9,7 +9,7 @@ pub(crate) mod wal;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use tidewire_cdc::checks::precheck::{
+use tidewire_cdc::precheck::{
     CdcSuccessor, SourceInput, TargetInput, check_schema_registry, check_source, check_target,
     needs_all_topics, unresolved_tables,
 };
@@ -37,8 +37,8 @@ use tidewire_shared::{
 use super::publication::SourceObjects;
 use super::selection::TableSelection;
 use crate::runtime::blocking::blocking;
-use crate::runtime::earlier_position::{PositionSearch, TaskOrigin};
 use crate::runtime::work_order::parse;
+use crate::target::earlier_position::{PositionSearch, TaskOrigin};
 
 /// The names of a task's slot and publication.
 pub(crate) struct SourceNames {

@@ -7,8 +7,8 @@ use tidewire_shared::{Counters, Fault};
 
 use super::slot::PartitionSlot;
 use crate::runtime::delivery::TransactionWriter;
-use crate::runtime::sink::OutgoingRecord;
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::sink::OutgoingRecord;
 
 /// The number of bad records that are all logged. After that, a bad record is logged only when the
 /// total reaches a power of two.

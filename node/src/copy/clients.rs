@@ -10,7 +10,7 @@ use tidewire_kafka_batch::ShareGroups;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{Fault, RetryClass, TopicId};
 
-use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::target::startup::REQUEST_TIMEOUT;
 
 /// Admin clients for the source and target clusters.
 #[derive(Clone)]

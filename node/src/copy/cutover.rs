@@ -25,7 +25,7 @@ use tidewire_supervisor::fault_point;
 use super::groups::lookup::{OffsetLookup, TranslationClusters};
 use super::inspection::{InspectedTask, TopicPositions, TopicSelection, copied_offset};
 use super::maps::{PartitionMaps, identify};
-use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::target::startup::REQUEST_TIMEOUT;
 use crate::timing::TIMING;
 
 /// The end of a source partition at one moment.

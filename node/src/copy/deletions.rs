@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidewire_copy::PartitionKey;
-use tidewire_copy::verify::deleted_copies;
+use tidewire_copy::compare::deleted_copies;
 use tidewire_delivery::target_logs::{RETENTION_SETTINGS, TopicRetention};
 use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
@@ -15,7 +15,7 @@ use tidewire_shared::{Fault, FaultKind};
 use super::groups::REQUEST_TIMEOUT;
 use super::maps::MappedPartition;
 use crate::clock::wall_now;
-use crate::runtime::target_logs::LogSize;
+use crate::target::logs::LogSize;
 
 /// How long the source is searched for a record that is too young to have expired.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);

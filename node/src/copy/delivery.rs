@@ -26,11 +26,11 @@ use super::slot::PartitionSlot;
 use crate::clock::wall_now;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, TransactionWriter};
 use crate::runtime::exit::RestartReason;
-use crate::runtime::monitor::WatchedPins;
-use crate::runtime::positions::SealedPosition;
-use crate::runtime::sink::Sink;
 use crate::runtime::status::CommitStats;
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::monitor::WatchedPins;
+use crate::target::positions::SealedPosition;
+use crate::target::sink::Sink;
 
 /// A copy task enters catch-up mode after lagging behind its partition ends for this long.
 const CATCH_UP_THRESHOLD: Duration = Duration::from_millis(250);

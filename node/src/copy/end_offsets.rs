@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_shared::status::job::JobName;
 use tidewire_copy::{PartitionEnds, WaitingRecords};
 use tidewire_delivery::obstacles::ObstacleSide;
 use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_shared::documents::spec::KafkaTask;
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::status::report::{PartitionProgress, ShardReport};
 use tidewire_shared::{Fault, FaultKind, TaskSpec, TopicId};
 
@@ -21,8 +21,8 @@ use super::state::CopyState;
 use crate::clock::monotonic_now;
 use crate::runtime::blocking::blocking;
 use crate::runtime::jobs::PeriodicJob;
-use crate::runtime::monitor::topic_check_interval;
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::monitor::topic_check_interval;
 
 /// A shard or partition that commits nothing during one interval counts as stalled.
 const POLL_INTERVAL: Duration = Duration::from_secs(4);

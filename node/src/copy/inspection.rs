@@ -18,8 +18,8 @@ use super::clients::{ClusterClient, source_settings};
 use super::maps::{MapStore, PartitionMaps, ResumedPartition, TaskMaps, open_maps};
 use super::positions::latest_positions;
 use super::truncation::replaced_targets;
-use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::runtime::work_order::{first_shard, invalid, parse};
+use crate::target::startup::REQUEST_TIMEOUT;
 
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 

@@ -18,11 +18,11 @@ use tidewire_supervisor::fault_point;
 
 use super::monitor::SourceIdentityChecker;
 use super::prepare::{Findings, OpenedPartitions, Preparation, ShardContext};
-use crate::runtime::data_path::PathChoice;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, needs_other_producer};
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::data_path::PathChoice;
+use crate::target::startup::{REQUEST_TIMEOUT, TargetSide, needs_other_producer};
 
 /// A change of the partitions, on its way to the produce actor.
 pub(super) struct PartitionChange {

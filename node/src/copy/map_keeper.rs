@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidewire_shared::status::job::JobName;
 use tidewire_copy::PartitionKey;
 use tidewire_copy::offset_map::{MapDetail, add_details, append, trim};
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_shared::documents::spec::KafkaTask;
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::{ClusterId, Fault, MapPoint, OffsetMap, TaskId};
 
 use super::clients::ClusterClient;
@@ -110,7 +110,8 @@ impl MapKeeper {
 }
 
 impl BlockingPart for MapKeeper {
-    const JOB: &'static PeriodicJob = &PeriodicJob::new(JobName::OffsetMaps,
+    const JOB: &'static PeriodicJob = &PeriodicJob::new(
+        JobName::OffsetMaps,
         "offset maps are not being saved, so translating offsets may have to read more records",
     );
 

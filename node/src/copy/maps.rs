@@ -16,7 +16,7 @@ use tidewire_shared::documents::spec::{Delivery, KafkaTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, OffsetMap, TaskId, TopicId};
 
 use super::clients::{CurrentTopics, unless_refused};
-use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::target::startup::REQUEST_TIMEOUT;
 
 const DETAILS: &str = "map/";
 /// The key prefix under which a cutover stores a complete copy of each map. No shard writes these

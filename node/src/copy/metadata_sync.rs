@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_shared::status::job::JobName;
 use tidewire_copy::facts::TopicSettings;
 use tidewire_copy::precheck::setting_warnings;
 use tidewire_copy::{
@@ -14,6 +13,7 @@ use tidewire_copy::{
 use tidewire_delivery::precheck::listed;
 use tidewire_kafka::topics::{ConfigChanges, KafkaAdmin, TopicConfig};
 use tidewire_shared::documents::spec::{KafkaTask, SyncConfigs};
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::clients::unless_refused;
@@ -28,12 +28,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// topic is then deferred, because records without a key may still be waiting to be copied.
 const BACKLOG_DELAY: Duration = Duration::from_mins(1);
 
-static CONFIG_SYNC: PeriodicJob = PeriodicJob::new(JobName::ConfigSync,
+static CONFIG_SYNC: PeriodicJob = PeriodicJob::new(
+    JobName::ConfigSync,
     "topic configurations are not being synchronized to the target",
 );
-static SETTINGS_CHECK: PeriodicJob =
-    PeriodicJob::new(JobName::TopicSettings, "the settings of the target topics are not being checked");
-static ACL_SYNC: PeriodicJob = PeriodicJob::new(JobName::AclSync,
+static SETTINGS_CHECK: PeriodicJob = PeriodicJob::new(
+    JobName::TopicSettings,
+    "the settings of the target topics are not being checked",
+);
+static ACL_SYNC: PeriodicJob = PeriodicJob::new(
+    JobName::AclSync,
     "ACLs are not fully synchronized, so consumers may be unable to read the target topics",
 );
 

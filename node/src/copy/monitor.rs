@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_shared::status::job::JobName;
 use tidewire_copy::{CopyLayout, check_same_cluster, check_same_topic};
 use tidewire_kafka::topics::KafkaAdmin;
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::{Fault, TopicId};
 
 use super::clients::identify_confirmed;
@@ -17,9 +17,9 @@ use super::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::exit::{PartResult, PipelineExit};
 use crate::runtime::jobs::PeriodicJob;
-use crate::runtime::monitor::{CONFIGS_PER_ROUND, topic_check_interval};
 use crate::runtime::periodic::BlockingPart;
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::monitor::{CONFIGS_PER_ROUND, topic_check_interval};
 use crate::timing::TIMING;
 
 /// A pipeline that runs for this long after a retry shows that the retried topics work, even if it

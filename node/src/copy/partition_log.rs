@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use tidewire_copy::compare::CommittedLog;
 use tidewire_copy::schemas::SchemaSample;
-use tidewire_copy::verify::CommittedLog;
 use tidewire_copy::{LogRecord, RecordFingerprint};
 use tidewire_kafka::{
     FetchedRecords, KafkaSettings, RangeReader, SourcePartition, SourceRecord, Timestamp,
@@ -14,7 +14,7 @@ use tidewire_kafka::{
 use tidewire_shared::{Fault, FaultKind};
 
 use super::nullable_len;
-use crate::runtime::target_logs::LogSize;
+use crate::target::logs::LogSize;
 
 /// Receives a description of the current read. An error ends the read.
 pub(super) type ReadProgress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;

@@ -22,8 +22,8 @@ use super::schemas::SchemaSync;
 use super::target_ends::TargetEndCheck;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::Pipeline;
+use crate::target::monitor::TargetMonitor;
 
 /// The result of a copy shard's startup.
 pub(crate) enum CopyShard {

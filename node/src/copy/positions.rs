@@ -15,9 +15,9 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, KafkaPosition, ShardId};
 
 use crate::runtime::assignment::RetiredShard;
 use crate::runtime::blocking::blocking;
-use crate::runtime::positions::entry;
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, decode_position, step_out_of_order};
 use crate::runtime::work_order::invalid;
+use crate::target::positions::entry;
+use crate::target::startup::{REQUEST_TIMEOUT, TargetSide, decode_position, step_out_of_order};
 
 /// How many shards are read concurrently. Each needs two clients and several threads.
 const MAX_CONCURRENCY: usize = 4;

@@ -31,8 +31,8 @@ use tidewire_shared::{
 use super::clients::CopyClients;
 use super::monitor::SourceIdentityChecker;
 use super::state::CopyState;
-use crate::runtime::target::{REQUEST_TIMEOUT, existing};
-use crate::runtime::writers::OwnerCheck;
+use crate::target::startup::{REQUEST_TIMEOUT, existing};
+use crate::target::writers::OwnerCheck;
 
 /// What the steps of one shard work with.
 #[derive(Clone)]

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_shared::status::job::JobName;
 use tidewire_copy::CopiedTopic;
 use tidewire_copy::schemas::{SchemaReport, framing_warning};
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_registry::{MissingSchemaAction, Registries, SampledTopic, TransferProgress};
 use tidewire_shared::documents::spec::Schemas;
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::prepare::ShardContext;
@@ -22,8 +22,8 @@ use super::state::CopyState;
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::monitor::topic_check_interval;
 use crate::runtime::periodic::BlockingPart;
+use crate::target::monitor::topic_check_interval;
 use crate::timing::TIMING;
 
 /// How many offsets are read at each end of a partition.

@@ -28,9 +28,9 @@ use crate::lease::Lease;
 use crate::runtime::assignment::{RetiredShard, ShardAssignment};
 use crate::runtime::blocking::blocking;
 use crate::runtime::startup::RouteStartup;
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, existing, idempotence_for};
 use crate::runtime::telemetry::ShardTelemetry;
-use crate::runtime::writers::OwnerCheck;
+use crate::target::startup::{REQUEST_TIMEOUT, TargetSide, existing, idempotence_for};
+use crate::target::writers::OwnerCheck;
 
 /// The source and target state of a copy shard during startup.
 pub(crate) struct KafkaStartup<'a> {

@@ -13,9 +13,9 @@ use super::truncation::{TargetOffsets, target_ends};
 use crate::clock::wall_now;
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::PeriodicJob;
-use crate::runtime::monitor::TARGET_OFFSETS;
 use crate::runtime::periodic::BlockingPart;
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::monitor::TARGET_OFFSETS;
 use crate::timing::TIMING;
 
 /// Polls the end offsets of a shard's target partitions. Its errors do not stop replication.

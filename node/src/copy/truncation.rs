@@ -11,7 +11,7 @@ use tidewire_shared::Fault;
 use super::clients::identify_confirmed;
 use super::groups::lookup::{OffsetLookup, TranslationClusters};
 use super::maps::{MappedPartition, PartitionMaps};
-use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::target::startup::REQUEST_TIMEOUT;
 
 /// A target offset for each source partition.
 pub(super) type TargetOffsets = BTreeMap<PartitionKey, i64>;

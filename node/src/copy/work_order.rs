@@ -25,8 +25,8 @@ use super::positions::latest_positions;
 use super::startup;
 use crate::runtime::assignment::{ShardAssignment, generations};
 use crate::runtime::blocking::blocking;
-use crate::runtime::earlier_position::{PositionSearch, TaskOrigin};
 use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
+use crate::target::earlier_position::{PositionSearch, TaskOrigin};
 use crate::task_log::TaskLog;
 
 /// Returns the topics from which the task has already copied. A task that has never started has no

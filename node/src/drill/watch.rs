@@ -28,8 +28,8 @@ use tidewire_shared::{
 
 use crate::clock::{ClockReading, monotonic_now};
 use crate::copy::clients::source_settings;
-use crate::runtime::positions::entry;
 use crate::runtime::work_order::{first_shard, invalid, parse};
+use crate::target::positions::entry;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to reach the end of the target, or to read a copy's source.

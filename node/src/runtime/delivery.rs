@@ -21,10 +21,10 @@ use tokio::sync::watch;
 use super::assignment::AssignmentUpdates;
 use super::kill::KillSwitch;
 use super::memory;
-use super::positions::{SealedPosition, StoredPosition};
-use super::sink::{OutgoingRecord, Sink};
 use super::stage_timer::{BusyGuard, StageTimer};
 use super::telemetry::ShardTelemetry;
+use crate::target::positions::{SealedPosition, StoredPosition};
+use crate::target::sink::{OutgoingRecord, Sink};
 
 /// The pipeline fails if a full producer queue makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);

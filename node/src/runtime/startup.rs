@@ -5,11 +5,11 @@ use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::{Fault, FaultKind};
 use tokio_util::sync::CancellationToken;
 
-use super::positions::StoredPosition;
 use super::status::StatusRecorder;
-use super::target::TargetSide;
 use super::telemetry::ShardTelemetry;
 use crate::lease::Lease;
+use crate::target::positions::StoredPosition;
+use crate::target::startup::TargetSide;
 
 /// The startup steps that are specific to one task kind.
 pub(crate) trait RouteStartup: Sized {

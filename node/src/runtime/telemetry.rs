@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, Problem, TaskName};
 use super::jobs::JobOutcomes;
 use super::stage_timer::StageTimer;
 use super::status::StatusRecorder;
-use super::target_logs::SharedTargetLogs;
+use crate::target::logs::SharedTargetLogs;
 use crate::task_log::ShardLog;
 
 /// The status and the log of one shard under one epoch. Its methods write to both.

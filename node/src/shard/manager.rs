@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::ShardCommand;
 use super::supervisor::{NodeContext, ShardSupervisor};
-use crate::cdc::verify::ShardComparisons;
+use crate::cdc::compare::ShardComparisons;
 use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::telemetry::ShardTelemetry;
 
@@ -116,8 +116,7 @@ impl ShardManager {
 
         let stop = CancellationToken::new();
         let ended = CancellationToken::new();
-        let supervisor =
-            ShardSupervisor::new(assignment, self.context.clone(), stop.clone());
+        let supervisor = ShardSupervisor::new(assignment, self.context.clone(), stop.clone());
         let telemetry = supervisor.telemetry().clone();
         let assignment = supervisor.updates();
         let comparisons = supervisor.comparisons();
@@ -134,7 +133,8 @@ impl ShardManager {
             supervisor.run().await;
             drop(done);
         });
-        let running = RunningShard { epoch, stop, ended, revoked: false, telemetry, comparisons, assignment };
+        let running =
+            RunningShard { epoch, stop, ended, revoked: false, telemetry, comparisons, assignment };
         self.running.insert(shard, running);
     }
 

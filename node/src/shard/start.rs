@@ -19,23 +19,23 @@ use tidewire_supervisor::fault_point;
 use tokio::sync::watch;
 
 use super::supervisor::{NodeContext, no_cluster};
+use crate::cdc::compare::ShardComparisons;
 use crate::cdc::pipeline::{PostgresParts, build_postgres};
 use crate::cdc::startup::{PostgresStartup, warm_up};
 use crate::cdc::state::{CdcState, OtherTasks};
-use crate::cdc::verify::ShardComparisons;
 use crate::copy::listing::TopicListing;
 use crate::copy::pipeline::CopyShard;
 use crate::copy::startup::KafkaStartup;
 use crate::copy::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::assignment::{AssignmentUpdates, ShardAssignment};
-use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::pipeline::Pipeline;
-use crate::runtime::positions::StoredPosition;
-use crate::runtime::spare_producer::SpareProducer;
 use crate::runtime::startup::{RouteStartup, StartupProgress};
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::data_path::PathChoice;
+use crate::target::positions::StoredPosition;
+use crate::target::spare_producer::SpareProducer;
 
 /// Delay between ownership requests while the coordinators are unreachable.
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(300);

@@ -16,19 +16,19 @@ use super::backoff::ShardBackoff;
 use super::start::{self, PipelineParts, ShardState};
 use crate::addresses;
 use crate::arbiters::Arbiters;
-use crate::cdc::verify::{ComparisonActor, ShardComparisons};
+use crate::cdc::compare::{ComparisonActor, ShardComparisons};
 use crate::clock::{monotonic_now, wall_now};
 use crate::copy::end_offsets;
 use crate::copy::listing::TopicListings;
 use crate::leader::LeaderClient;
 use crate::lease::Lease;
 use crate::runtime::assignment::ShardAssignment;
-use crate::runtime::data_path::PathChoice;
 use crate::runtime::exit::{PipelineExit, RestartReason};
-use crate::runtime::lineage::LineageChecker;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::runtime::verification::ComparisonQueue;
+use crate::target::data_path::PathChoice;
+use crate::target::lineage::LineageChecker;
 use crate::task_log::{RepeatLimiter, TaskLog};
 
 /// The resources that all shards of a node share.

@@ -13,7 +13,7 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskSpec};
 
 use crate::cdc::succession::APPLICATION_NAME;
 use crate::runtime::blocking::blocking;
-use crate::runtime::positions_scan::{PositionsScan, SCAN_TIMEOUT};
+use crate::target::positions_scan::{PositionsScan, SCAN_TIMEOUT};
 
 /// A slot that no task of this cluster reads or would drop.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Fault, NodeName, Predecessor, TaskSpec};
 
 use crate::runtime::blocking::blocking;
-use crate::runtime::positions_scan::{PositionsScan, SCAN_TIMEOUT, decode_positions};
+use crate::target::positions_scan::{PositionsScan, SCAN_TIMEOUT, decode_positions};
 use crate::{addresses, cdc, copy};
 
 /// A document, and the task that it would continue. That task may still be running.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_cdc::stream::snapshot::{StatusBoard, TaskTable};
+use tidewire_cdc::snapshot::{StatusBoard, TaskTable};
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_kafka::PositionsTopic;
 use tidewire_proto::node::v1 as pb;
@@ -15,8 +15,8 @@ use tidewire_shared::{
 use super::REQUEST_TIMEOUT;
 use crate::clock::monotonic_now;
 use crate::runtime::blocking::blocking;
-use crate::runtime::target::TargetSide;
 use crate::runtime::work_order::{first_shard, invalid, parse, stopped_assignment};
+use crate::target::startup::TargetSide;
 
 pub(super) async fn read(
     node: &NodeName,

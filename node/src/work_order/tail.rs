@@ -9,8 +9,8 @@ mod page;
 use std::time::Duration;
 
 use page::PageReader;
-use tidewire_cdc::stream::encode::reader::{DeliveredColumns, RecordReader};
-use tidewire_cdc::stream::encode::reader_for;
+use tidewire_cdc::encode::reader::{DeliveredColumns, RecordReader};
+use tidewire_cdc::encode::reader_for;
 use tidewire_cdc::values::change::ChangeOperation;
 use tidewire_copy::SourceTopic;
 use tidewire_kafka::KafkaSettings;

@@ -14,7 +14,7 @@ use tidewire_testbed::process;
 use super::CLUSTER_TESTS;
 use crate::cargo;
 
-const ENCODERS: &str = "node/cdc/src/stream/encode/";
+const ENCODERS: &str = "node/cdc/src/encode/";
 /// This crate's tests depend on the crate of the encoders, but do not use them, and take minutes.
 const KAFKA_CLIENT: &str = "node/kafka";
 
@@ -204,7 +204,7 @@ mod tests {
         let tests = ["cdc::records::a", "cdc::source::a", "console::wizard::a", "copy::groups::a"];
         for (file, expected_packages, expected_tests) in [
             ("console/templates/a.html", &["cli", "console"][..], &tests[2..3]),
-            ("node/cdc/src/stream/encode/json.rs", &["cli", "node", "node/cdc"], &tests[..1]),
+            ("node/cdc/src/encode/json.rs", &["cli", "node", "node/cdc"], &tests[..1]),
             ("node/src/copy.rs", &["cli", "node"], &tests[2..]),
             ("node/cdc/tests/model/world.rs", &["node/cdc"], &[]),
             ("cluster-tests/tests/main/cdc/support.rs", &[], &tests[..2]),

@@ -1,7 +1,7 @@
 //! The SQL script that `tidewire init` prints.
 
 use serde_json::{Value, json};
-use tidewire_cdc::checks::setup::SetupStatement;
+use tidewire_cdc::precheck::setup::SetupStatement;
 use tidewire_shared::Remedy;
 use tidewire_shared::errors::printable::printable_sql;
 use tidewire_shared::status::precheck::{CheckResult, PrecheckReport};

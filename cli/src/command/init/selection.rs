@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_cdc::checks::setup::{DatabaseInventory, SetupPlan};
+use tidewire_cdc::precheck::setup::{DatabaseInventory, SetupPlan};
 use tidewire_cdc::tables::objects::ExcludedPartitions;
 use tidewire_document::quote_identifier;
 use tidewire_shared::documents::spec::{Managed, MatchError, ObjectRule, PostgresTask};

@@ -198,8 +198,8 @@ pub(super) fn tombstone_during_a_pause(run: &Run<'_>) -> Result<()> {
     };
     wait::until("the table matches", || has_verdict("matched"))?;
     run.task("pause --wait")?;
-    let key = fixture.kafka.records(&fixture.topic).remove(0).key;
-    fixture.kafka.send(&fixture.topic, &[ProducerRecord { key, ..ProducerRecord::default() }]);
+    let key = fixture.target.records(&fixture.topic).remove(0).key;
+    fixture.target.send(&fixture.topic, &[ProducerRecord { key, ..ProducerRecord::default() }]);
     run.task("resume")?;
     run.step(|| {
         wait::within(DELIVERY_TIMEOUT, "the table differs", || has_verdict("differs"))

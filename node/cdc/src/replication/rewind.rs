@@ -66,7 +66,7 @@ pub struct RewindInput<'a> {
     pub publications: Arc<Vec<PublicationMark>>,
     /// The LSN to resume from.
     pub to: Lsn,
-    /// The state of the tables, if it was [carried over](crate::stream::recovery::carry_over) to
+    /// The state of the tables, if it was [carried over](crate::recovery::carry_over) to
     /// another database.
     pub carried: Option<TablePositions>,
     /// The OIDs of the outbox tables.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use tidewire_shared::positions::position::InTransaction;
 use tidewire_shared::{Lsn, TableOid, TablePositions};
 
-use super::catalog::SchemaChange;
 use super::table_set::TableSet;
+use crate::catalog::SchemaChange;
 use crate::tables::relation::Relation;
 use crate::values::change::{
     ChangeOperation, ColumnKind, ColumnValue, ImageColumn, OldRow, RecordAddress, SourceChange,

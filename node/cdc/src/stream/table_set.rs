@@ -19,10 +19,10 @@ use tidewire_shared::{Lsn, PgPosition, PublicationMark, SnapshotRequest, TableOi
 
 pub use self::changes::TableSetChanges;
 pub(crate) use self::queue::TableSetQueue;
-use super::catalog::compare_rule;
-use super::encode::TopicLimits;
-use super::snapshot::{AcceptedGaps, ChangelogSelection, TableRoster, TaskTable, UnpublishedTable};
+use crate::catalog::compare_rule;
+use crate::encode::TopicLimits;
 use crate::replication::publish::PublicationPlan;
+use crate::snapshot::{AcceptedGaps, ChangelogSelection, TableRoster, TaskTable, UnpublishedTable};
 use crate::tables::table_rules::{TableRule, TaskTables};
 use crate::tables::table_state::{RestrictionChange, TableEvent, TableStates};
 use crate::values::facts::{Hypertable, TypeFacts};

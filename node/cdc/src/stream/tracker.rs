@@ -19,8 +19,8 @@ use tidewire_shared::{TableOid, TablePositions};
 
 pub(crate) use self::changelog::ChangeAdmission;
 pub use self::table_set::TablesInForce;
-use crate::stream::catalog::{CatalogObservation, CatalogTracker};
-use crate::stream::snapshot::{AttemptProgress, Chunk, ChunkMerger, NeighbourKeys, RepairRounds};
+use crate::catalog::{CatalogObservation, CatalogTracker};
+use crate::snapshot::{AttemptProgress, Chunk, ChunkMerger, NeighbourKeys, RepairRounds};
 use crate::stream::table_set::TableSet;
 use crate::tables::changelog::WithheldKeys;
 use crate::tables::table_state::{Comparer, TableEvent, TableStates};

@@ -7,8 +7,8 @@ use tidewire_cdc::tables::table_state::{
     Comparer, RowDifferences, TableEvent, TableFinding, TableStates,
 };
 use tidewire_shared::{
-    DriftCause, RepairFailure, RepairPhase, ScanRange, SnapshotPhase, TableOid,
-    TablePositions, WallTime,
+    DriftCause, RepairFailure, RepairPhase, ScanRange, SnapshotPhase, TableOid, TablePositions,
+    WallTime,
 };
 
 const TABLE: TableOid = TableOid(1);

@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use tidewire_cdc::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
+use tidewire_cdc::encode::{EncodeConfig, EncodedBatch, EncodedRecord, Encoder};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
-use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, EncodedRecord, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{ColumnFacts, RelationKind, TableFacts, TypeFacts, UniqueKey};
 use tidewire_shared::documents::spec::{Format, FormatKind, KeyChange, PartitionPolicy};

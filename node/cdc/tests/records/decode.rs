@@ -1,7 +1,7 @@
 //! Tests the decoder with synthetic replication streams.
 
+use tidewire_cdc::decode::{ChangeDecoder, DecodeError, DecoderNeed, DecoderOptions};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecodeError, DecoderNeed, DecoderOptions};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::change::{ChangeOperation, OldRow};
 use tidewire_cdc::values::facts::{TableFacts, UniqueKey};

@@ -11,9 +11,9 @@ mod schema_changes;
 mod verify;
 
 use serde_json::{Value, json};
+use tidewire_cdc::decode::{ChangeDecoder, DecoderOptions};
+use tidewire_cdc::encode::{EncodeConfig, EncodeError, EncodedBatch, Encoder};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
-use tidewire_cdc::stream::encode::{EncodeConfig, EncodeError, EncodedBatch, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{TableFacts, UniqueKey};
 use tidewire_cdc::values::hash::{JavaHash, of_java_hash, of_record_key};

@@ -5,9 +5,9 @@
 use std::fmt::Write;
 use std::path::PathBuf;
 
+use tidewire_cdc::decode::{ChangeDecoder, DecoderOptions};
+use tidewire_cdc::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
-use tidewire_cdc::stream::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
 use tidewire_shared::documents::spec::{
     DebeziumOptions, Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };

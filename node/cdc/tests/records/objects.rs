@@ -1,8 +1,8 @@
 //! Tests how each setting under `objects` affects the output.
 
 use serde_json::{Value, json};
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
-use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
+use tidewire_cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::TableFacts;

@@ -2,9 +2,9 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use tidewire_cdc::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
+use tidewire_cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
-use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::values::change::{ChangeOperation, OldRow};
 use tidewire_shared::TableOid;
 use tidewire_shared::documents::spec::{

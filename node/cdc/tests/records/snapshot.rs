@@ -7,10 +7,10 @@ mod polardb;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use tidewire_cdc::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
+use tidewire_cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
-use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
 use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{ReplicaIdentity, TableFacts};

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
+use tidewire_cdc::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
+use tidewire_cdc::snapshot::TaskTable;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
-use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::change::{ColumnValue, SourceChange};

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use tidewire_cdc::checks::precheck::{TargetInput, check_target};
-use tidewire_cdc::checks::topic_settings::new_topic_configs;
+use tidewire_cdc::precheck::{TargetInput, check_target};
 use tidewire_cdc::tables::objects::resolve;
+use tidewire_cdc::topic_settings::new_topic_configs;
 use tidewire_kafka::{KafkaSettings, TransactionalClient as _, TransactionalProducer, precheck};
 use tidewire_shared::FaultKind;
 use tidewire_shared::documents::spec::{

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use tidewire_cdc::stream::decode::Charset;
+use tidewire_cdc::decode::Charset;
 use tidewire_shared::Fault;
 
 use crate::Sql;

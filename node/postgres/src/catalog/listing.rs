@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use tidewire_cdc::stream::catalog::{NameTraces, UnseenName};
+use tidewire_cdc::catalog::{NameTraces, UnseenName};
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;

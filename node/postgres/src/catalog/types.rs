@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use tidewire_cdc::stream::decode::StreamType;
+use tidewire_cdc::decode::StreamType;
 use tidewire_cdc::values::facts::TypeFacts;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;

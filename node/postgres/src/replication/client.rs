@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use postgres_protocol::message::backend::Message;
-use tidewire_cdc::stream::decode::Charset;
+use tidewire_cdc::decode::Charset;
 use tidewire_cdc::values::facts::{ServerFacts, TimelineEnd};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_cdc::checks::backfill::OpenSourceTransaction;
 use tidewire_cdc::replication::holder::SessionOwner;
+use tidewire_cdc::snapshot::backfill::OpenSourceTransaction;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 

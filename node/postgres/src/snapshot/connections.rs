@@ -1,7 +1,7 @@
 //! The connections on which a reader receives rows.
 
 use futures::future::join_all;
-use tidewire_cdc::stream::decode::Charset;
+use tidewire_cdc::decode::Charset;
 use tidewire_shared::Fault;
 
 use crate::SourceConnector;

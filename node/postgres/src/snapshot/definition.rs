@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures::future::try_join;
-use tidewire_cdc::stream::snapshot::TableShape;
+use tidewire_cdc::snapshot::TableShape;
 use tidewire_cdc::values::facts::ColumnFacts;
 use tidewire_cdc::values::oversized::bounded_bytea;
 use tidewire_shared::documents::spec::TableName;

@@ -4,7 +4,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 
-use tidewire_cdc::stream::snapshot::OrderRequest;
+use tidewire_cdc::snapshot::OrderRequest;
 use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
 
 use super::activity::unreadable;

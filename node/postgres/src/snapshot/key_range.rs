@@ -3,7 +3,7 @@
 //! Every comparison names the index's own operator and collation. With the session's `search_path`,
 //! a plain `>` would compare a type such as `citext` as text, and skip rows.
 
-use tidewire_cdc::stream::snapshot::KeyInterval;
+use tidewire_cdc::snapshot::KeyInterval;
 use tidewire_shared::RowKey;
 
 /// One column of the index, as fragments of SQL.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_cdc::checks::backfill::{KeyLookup, LookupResult};
-use tidewire_cdc::stream::decode::Charset;
-use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey, StaleRow};
+use tidewire_cdc::decode::Charset;
+use tidewire_cdc::snapshot::backfill::{KeyLookup, LookupResult};
+use tidewire_cdc::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey, StaleRow};
 use tidewire_shared::{Fault, FaultKind, RowKey};
 
 use super::key_range::literal;

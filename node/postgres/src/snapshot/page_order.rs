@@ -1,7 +1,7 @@
 //! Finds out whether a table that has a key is better read in page order.
 
 use tidewire_cdc::replication::publish::has_replica_identity;
-use tidewire_cdc::stream::snapshot::PageOrder;
+use tidewire_cdc::snapshot::PageOrder;
 use tidewire_cdc::values::facts::RelationKind;
 use tidewire_shared::TableScan;
 

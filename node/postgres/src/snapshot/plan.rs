@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_cdc::stream::snapshot::{TableShape, scan_key};
+use tidewire_cdc::snapshot::{TableShape, scan_key};
 use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_cdc::values::facts::{TableFacts, UniqueKey, record_key};
 use tidewire_cdc::values::hash::name_hash;

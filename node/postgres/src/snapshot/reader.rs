@@ -6,10 +6,10 @@ mod small;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use tidewire_cdc::checks::assess::{read_remedy, select_grant};
-use tidewire_cdc::checks::backfill::{KeyLookup, LookupResult};
-use tidewire_cdc::stream::decode::Charset;
-use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows, PageOrder};
+use tidewire_cdc::decode::Charset;
+use tidewire_cdc::precheck::assess::{read_remedy, select_grant};
+use tidewire_cdc::snapshot::backfill::{KeyLookup, LookupResult};
+use tidewire_cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows, PageOrder};
 use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_cdc::values::identifier::identifier;
 use tidewire_shared::{Fault, FaultKind, Remedy, RowKey, TableOid, TableScan};

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use postgres_protocol::message::backend::{DataRowBody, Message};
-use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
+use tidewire_cdc::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
 use tidewire_cdc::values::oversized::{marker_for_substitute, omitted_bytes};
 use tidewire_cdc::values::visibility::Visibility;
 use tidewire_shared::{Fault, Lsn, RowKey, TableScan};

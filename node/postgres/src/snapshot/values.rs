@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind};
+use tidewire_cdc::snapshot::{Chunk, ChunkKind};
 use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid, TableScan};
 
 use super::definition::select_item;

@@ -1,8 +1,8 @@
 //! Tests for reading server, table and publication facts across PostgreSQL versions.
 
+use tidewire_cdc::catalog::UnseenName;
 use tidewire_cdc::replication::publication_mark::{MarkComparison, PublicationSnapshot};
 use tidewire_cdc::replication::publish;
-use tidewire_cdc::stream::catalog::UnseenName;
 use tidewire_cdc::values::facts::{ColumnFacts, RelationKind, TableFacts};
 use tidewire_postgres::precheck::TaskObjects;
 use tidewire_postgres::publication::PublicationStep;

@@ -5,7 +5,7 @@ mod edge_cases;
 
 use std::time::Duration;
 
-use tidewire_cdc::checks::precheck::{SourceInput, check_source};
+use tidewire_cdc::precheck::{SourceInput, check_source};
 use tidewire_cdc::tables::objects::resolve;
 use tidewire_postgres::SourceConnector;
 use tidewire_postgres::precheck::{TaskObjects, precheck};

@@ -7,10 +7,10 @@ mod types;
 use std::time::Duration;
 
 use serde_json::Value;
+use tidewire_cdc::decode::{ChangeDecoder, DecoderNeed, DecoderOptions, TableLookup};
+use tidewire_cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::snapshot::TaskTable;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions, TableLookup};
-use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_postgres::{SourceConnector, Sql, catalog};

@@ -4,9 +4,9 @@ mod methods;
 
 use std::time::Duration;
 
+use tidewire_cdc::decode::{ChangeDecoder, DecoderOptions};
+use tidewire_cdc::snapshot::{Chunk, ChunkKind, ChunkLimits};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
-use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::change::ColumnValue;
 use tidewire_postgres::SourceConnector;

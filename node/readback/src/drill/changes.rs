@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_cdc::stream::encode::reader_for;
+use tidewire_cdc::encode::reader_for;
 use tidewire_shared::Lsn;
 use tidewire_shared::documents::spec::{Delivery, FormatKind};
 use tidewire_shared::status::drill::RecordTally;

@@ -1,7 +1,7 @@
 //! Counts the records of the open transaction, so that its position can say where their logs end
 //! without waiting for the brokers.
 
-use tidewire_cdc::stream::encode::EncodedRecord;
+use tidewire_cdc::encode::EncodedRecord;
 
 #[derive(Default)]
 pub(super) struct SentRecords {

@@ -5,26 +5,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_shared::status::job::JobName;
-use tidewire_cdc::checks::topic_settings::{compacts_topics, inherited_policy_problem};
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::table_state::TableEvent;
+use tidewire_cdc::topic_settings::{compacts_topics, inherited_policy_problem};
 use tidewire_delivery::new_topic::CLEANUP_POLICY;
 use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::Fault;
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::status::problem;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
-use crate::cdc::backfill::TrackerLink;
+use crate::cdc::snapshot::TrackerLink;
 use crate::runtime::blocking::blocking;
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::PeriodicJob;
-use crate::runtime::monitor::CONFIGS_PER_ROUND;
 use crate::runtime::periodic::PeriodicPart;
+use crate::target::monitor::CONFIGS_PER_ROUND;
 use crate::timing::TIMING;
 
 /// The shortest pause between two rounds.
@@ -110,8 +110,10 @@ impl PolicyMonitor {
 }
 
 impl PeriodicPart for PolicyMonitor {
-    const JOB: &'static PeriodicJob =
-        &PeriodicJob::new(JobName::CleanupPolicies, "a change of a cleanup policy would go unnoticed");
+    const JOB: &'static PeriodicJob = &PeriodicJob::new(
+        JobName::CleanupPolicies,
+        "a change of a cleanup policy would go unnoticed",
+    );
 
     async fn pause(&mut self) {
         let described_count = self.described_count;

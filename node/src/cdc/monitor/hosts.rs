@@ -7,11 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_shared::status::job::JobName;
 use tidewire_cdc::replication::topology::{CopyTracker, FailoverCheck};
 use tidewire_cdc::values::facts::{HostFacts, Topology};
 use tidewire_postgres::Sql;
 use tidewire_postgres::hosts::{self, HostConnections};
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::{Fault, Survival};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -119,8 +119,10 @@ impl HostMonitor {
 }
 
 impl PeriodicPart for HostMonitor {
-    const JOB: &'static PeriodicJob =
-        &PeriodicJob::new(JobName::SlotCopies, "a stale copy of the slot may retain WAL on another host");
+    const JOB: &'static PeriodicJob = &PeriodicJob::new(
+        JobName::SlotCopies,
+        "a stale copy of the slot may retain WAL on another host",
+    );
     const STARTS_AT_ONCE: bool = false;
 
     /// Waits until the WAL poll sends the primary's state.

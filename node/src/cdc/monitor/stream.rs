@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_shared::status::job::JobName;
 use tidewire_cdc::replication::reconnect::restart_on_disk;
 use tidewire_cdc::values::facts::SlotFacts;
 use tidewire_delivery::obstacles::ObstacleSide;
 use tidewire_postgres::slot::Walsender;
 use tidewire_postgres::{SlotServer, SourceConnector, Sql, server, slot};
 use tidewire_shared::documents::spec::WalState;
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, whole_millis};
 use tracing::Instrument;
 

@@ -6,9 +6,9 @@
 
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
+use tidewire_cdc::decode::{ChangeDecoder, DecoderNeed, TableLookup, TruncatedTable};
+use tidewire_cdc::snapshot::OrderRequest;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, TableLookup, TruncatedTable};
-use tidewire_cdc::stream::snapshot::OrderRequest;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_delivery::throttle::ShardThrottle;
 use tidewire_postgres::snapshot::KeyOrder;

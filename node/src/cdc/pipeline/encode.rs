@@ -5,10 +5,8 @@
 
 use std::sync::Arc;
 
+use tidewire_cdc::encode::{EncodeError, EncodeOutcome, EncodedBatch, Encoder, SchemaRequest};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::encode::{
-    EncodeError, EncodeOutcome, EncodedBatch, Encoder, SchemaRequest,
-};
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_registry::RegistryClient;
 use tidewire_shared::{Bottleneck, Fault};

@@ -10,9 +10,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_cdc::stream::catalog::ObservedTable;
-use tidewire_cdc::stream::decode::{DecoderOptions, Lookahead, LookupShortfall, ValueRequest};
-use tidewire_cdc::stream::snapshot::Chunk;
+use tidewire_cdc::catalog::ObservedTable;
+use tidewire_cdc::decode::{DecoderOptions, Lookahead, LookupShortfall, ValueRequest};
+use tidewire_cdc::snapshot::Chunk;
 use tidewire_delivery::memory::MemoryBudget;
 use tidewire_postgres::snapshot::{TableReader, ValueLookup};
 use tidewire_postgres::{ChangeReader, Feedback, RawBatch, SourceConnector, catalog};
@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::spool::{Spool, SpoolLimits};
-use crate::cdc::backfill::{TrackerLink, flush_wal};
+use crate::cdc::snapshot::{TrackerLink, flush_wal};
 use crate::cdc::tables::TableSetLink;
 use crate::runtime::telemetry::ShardTelemetry;
 

@@ -1,7 +1,7 @@
 //! The part that writes heartbeats to the source.
 
-use tidewire_shared::status::job::JobName;
 use tidewire_postgres::heartbeat::SourceHeartbeats;
+use tidewire_shared::status::job::JobName;
 use tokio_util::sync::CancellationToken;
 
 use crate::runtime::exit::PartResult;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{DecodeInput, ValueFetcher};
-use crate::cdc::backfill::TrackerLink;
+use crate::cdc::snapshot::TrackerLink;
 use crate::runtime::exit::{PartResult, PipelineExit};
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::repeating::RepeatingPart;

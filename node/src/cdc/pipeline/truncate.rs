@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_cdc::checks::verify::Caveat;
-use tidewire_cdc::stream::decode::{TruncateOutcome, TruncatedTable};
+use tidewire_cdc::compare::Caveat;
+use tidewire_cdc::decode::{TruncateOutcome, TruncatedTable};
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_shared::{Fault, RetryClass, TableOid, TablePositions};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::cdc::compare::{TopicRows, TruncateReader};
 use crate::cdc::state::OtherTasks;
-use crate::cdc::verify::{TopicRows, TruncateReader};
 use crate::runtime::blocking::blocking;
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::timing::TIMING;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use tidewire_cdc::replication::publish::{PublicationDiff, PublicationPlan, publishes_generated};
-use tidewire_cdc::stream::snapshot::UnpublishedTable;
+use tidewire_cdc::snapshot::UnpublishedTable;
 use tidewire_postgres::Sql;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_cdc::stream::snapshot::loses_changes_of_open_writers;
+use tidewire_cdc::snapshot::loses_changes_of_open_writers;
 use tidewire_cdc::values::facts::{ChildTable, PublicationFacts};
 use tidewire_postgres::{Sql, hypertables, server};
 use tidewire_shared::documents::spec::TableName;

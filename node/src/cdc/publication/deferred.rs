@@ -1,8 +1,8 @@
 //! Tracks the tables that cannot be published yet, so that the task can continue without them.
 
-use tidewire_cdc::checks::assess::TableProblemKind;
+use tidewire_cdc::precheck::assess::TableProblemKind;
 use tidewire_cdc::replication::publish::PublishTable;
-use tidewire_cdc::stream::snapshot::UnpublishedTable;
+use tidewire_cdc::snapshot::UnpublishedTable;
 use tidewire_postgres::{Sql, snapshot};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, TableOid};

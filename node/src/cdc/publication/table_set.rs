@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use tidewire_cdc::checks::topic_settings::compactable_topics;
-use tidewire_cdc::stream::snapshot::{TaskTable, UnpublishedTable};
+use tidewire_cdc::snapshot::{TaskTable, UnpublishedTable};
 use tidewire_cdc::stream::table_set::{JoinSettings, TableSet, UndeliveredTables};
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::relation::RelationPurpose;
 use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::topic_settings::compactable_topics;
 use tidewire_postgres::{Sql, catalog, hypertables};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};

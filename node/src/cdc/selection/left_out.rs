@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_cdc::checks::assess::{self, TableProblem, TableProblemKind};
-use tidewire_cdc::stream::snapshot::UnpublishedTable;
+use tidewire_cdc::precheck::assess::{self, TableProblem, TableProblemKind};
+use tidewire_cdc::snapshot::UnpublishedTable;
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{Sql, assessment, catalog, snapshot};

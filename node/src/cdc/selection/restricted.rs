@@ -1,8 +1,8 @@
 //! Keeps the tables out of a listing that DDL has put under a less restrictive name, and the
 //! copies of restricted tables.
 
-use tidewire_cdc::checks::plan::TableListing;
-use tidewire_cdc::stream::catalog::{RestrictionReview, has_restrictions};
+use tidewire_cdc::catalog::{RestrictionReview, has_restrictions};
+use tidewire_cdc::plan::TableListing;
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::documents::spec::ObjectRule;
 use tidewire_shared::{Fault, TablePositions};

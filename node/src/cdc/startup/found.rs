@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidewire_cdc::stream::encode::{FoundRecord, FoundRecords};
+use tidewire_cdc::encode::{FoundRecord, FoundRecords};
 use tidewire_cdc::values::envelope::{EnvelopeReader, RecordProvenance, payload};
 use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::KafkaAdmin;

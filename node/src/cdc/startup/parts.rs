@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_cdc::replication::progress::CdcProgress;
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
-use tidewire_cdc::stream::encode::{
+use tidewire_cdc::decode::{ChangeDecoder, DecoderOptions};
+use tidewire_cdc::encode::{
     DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, EncoderOutput, FoundRecords,
 };
-use tidewire_cdc::stream::snapshot::StatusBoard;
+use tidewire_cdc::replication::progress::CdcProgress;
+use tidewire_cdc::snapshot::StatusBoard;
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::changelog;
 use tidewire_delivery::startup::StreamStart;
@@ -27,23 +27,23 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::source::OpenStream;
-use crate::cdc::backfill::{Backfills, TableStatus};
 use crate::cdc::catch_up;
+use crate::cdc::compare::TruncateReader;
 use crate::cdc::dead_letters::DeadLetterReporter;
 use crate::cdc::delivery::{PostgresWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
 use crate::cdc::pipeline::{
     HeartbeatWriter, PipelineFinish, PostgresParts, TaskEncoder, TruncateHandler, ValueFetcher,
 };
+use crate::cdc::snapshot::{Backfills, TableStatus};
 use crate::cdc::state::{OtherTasks, ShardContext};
 use crate::cdc::tables::{OwnedTables, TableSetLink, TableSetOutlet, TopicResolver, policy};
-use crate::cdc::verify::TruncateReader;
 use crate::lease::Lease;
 use crate::runtime::delivery::DeliveryParts;
-use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::periodic::PeriodicPart;
 use crate::runtime::pool::BatchPool;
-use crate::runtime::target::{SinkTopic, TargetSide};
+use crate::target::monitor::TargetMonitor;
+use crate::target::startup::{SinkTopic, TargetSide};
 
 /// Assembles the decoder, the encoder, the delivery and the monitors.
 pub(super) struct CdcPipelineBuilder<'a> {

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
+use tidewire_cdc::recovery::{RecoverySituation, SourceTable, carry_over, describe_repairs};
 use tidewire_cdc::replication::reconnect::{ExpectedSlot, confirmed_lsn};
-use tidewire_cdc::stream::recovery::{
-    RecoverySituation, SourceTable, carry_over, describe_repairs,
-};
 use tidewire_postgres::snapshot::{count_rows, estimate_rows};
 use tidewire_postgres::{catalog, slot};
 use tidewire_proto::task::v1 as wire;

@@ -5,11 +5,11 @@ mod slot_steps;
 
 use std::sync::Arc;
 
+use tidewire_cdc::decode::Charset;
+use tidewire_cdc::recovery::ServerUpgrade;
 use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::replication::reconnect::{ExpectedSlot, ResumeCheck, other_server};
-use tidewire_cdc::stream::decode::Charset;
-use tidewire_cdc::stream::recovery::ServerUpgrade;
-use tidewire_cdc::stream::snapshot::loses_changes_of_open_writers;
+use tidewire_cdc::snapshot::loses_changes_of_open_writers;
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::tables::objects::TopicNames;
 use tidewire_cdc::values::facts::ServerFacts;
@@ -29,7 +29,7 @@ use crate::cdc::publication::SourceObjects;
 use crate::cdc::state::CdcState;
 use crate::cdc::tables::{ResolvedTopics, with_assignment};
 use crate::runtime::assignment::ShardAssignment;
-use crate::runtime::target::step_out_of_order;
+use crate::target::startup::step_out_of_order;
 
 /// The source state of one shard during startup.
 pub(super) struct SourceSide {

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use tidewire_shared::status::job::JobName;
-use tidewire_cdc::stream::catalog::{CatalogObservation, ObservedTable, ReviewedRestrictions};
+use tidewire_cdc::catalog::{CatalogObservation, ObservedTable, ReviewedRestrictions};
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::table_rules::TableMatch;
@@ -12,18 +11,21 @@ use tidewire_cdc::values::visibility::Visibility;
 use tidewire_delivery::target_logs::{LogSignal, PendingSignals};
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
+use tidewire_shared::status::job::JobName;
 use tidewire_shared::{Catalog, CatalogEntry, Fault, Lsn, TableOid};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cdc::backfill::{TrackerLink, flush_wal};
 use crate::cdc::monitor::SourceMonitor;
+use crate::cdc::snapshot::{TrackerLink, flush_wal};
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
 
 /// The number of tables that one statement describes.
 const DESCRIBED_TABLES: usize = 500;
 
-static JOB: PeriodicJob =
-    PeriodicJob::new(JobName::SourceCatalog, "changes that the WAL does not carry would go unnoticed");
+static JOB: PeriodicJob = PeriodicJob::new(
+    JobName::SourceCatalog,
+    "changes that the WAL does not carry would go unnoticed",
+);
 
 pub(super) struct CatalogMonitor {
     monitor: Arc<SourceMonitor>,

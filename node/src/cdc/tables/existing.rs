@@ -8,7 +8,7 @@ use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_shared::{Fault, RetryClass};
 
 use crate::clock::wall_now;
-use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::target::startup::REQUEST_TIMEOUT;
 
 /// Returns those of `names` that exist, with their current end offsets. Blocks.
 pub(super) fn end_offsets(

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_cdc::stream::decode::UnresolvedTable;
+use tidewire_cdc::decode::UnresolvedTable;
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_shared::Fault;
 use tokio::sync::{mpsc, watch};

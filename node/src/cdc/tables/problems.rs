@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_cdc::checks::assess::{TableProblem, TableProblemKind};
-use tidewire_cdc::checks::precheck::{
+use tidewire_cdc::precheck::assess::{TableProblem, TableProblemKind};
+use tidewire_cdc::precheck::{
     child_table_problem, shifted_partition_problems, synchronous_standby_problem,
     uncompared_table_problems,
 };
-use tidewire_cdc::stream::snapshot::UnpublishedTable;
+use tidewire_cdc::snapshot::UnpublishedTable;
 use tidewire_cdc::stream::table_set::TableSet;
 use tidewire_cdc::values::facts::ChildTable;
 use tidewire_postgres::{Sql, server};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_cdc::checks::topic_settings::{SIZE_LIMIT, needs_higher_limit};
+use tidewire_cdc::topic_settings::{SIZE_LIMIT, needs_higher_limit};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::{ConfigChanges, KafkaAdmin, TopicResults};
@@ -10,7 +10,7 @@ use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
 use crate::runtime::blocking::blocking;
-use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::target::startup::REQUEST_TIMEOUT;
 
 /// Raises the limits that are too low, and updates `described`. Returns a line for the task log if
 /// the brokers refuse.

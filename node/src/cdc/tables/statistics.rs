@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_cdc::checks::backfill::periodic::ChangeCounts;
+use tidewire_cdc::compare::schedule::ChangeCounts;
 use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::count_changes;
 use tidewire_shared::{Fault, TableActivity, TableOid};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_cdc::checks::topic_settings::new_topic_configs;
+use tidewire_cdc::topic_settings::new_topic_configs;
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::shard_record::WrittenTopic;
 use tidewire_delivery::startup::TopicPin;
@@ -13,8 +13,8 @@ use tidewire_shared::{Fault, RetryClass};
 
 use super::existing;
 use crate::runtime::startup::StartupProgress;
-use crate::runtime::target::REQUEST_TIMEOUT;
-use crate::runtime::writers::OwnerCheck;
+use crate::target::startup::REQUEST_TIMEOUT;
+use crate::target::writers::OwnerCheck;
 
 pub(super) struct TopicRequest {
     pub(super) task: PostgresTask,

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_cdc::checks::topic_settings::{compacts_topics, limits_of, new_topic_configs};
 use tidewire_cdc::stream::table_set::TargetTopic;
 use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::topic_settings::{compacts_topics, limits_of, new_topic_configs};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::shard_record::WrittenTopic;
 use tidewire_delivery::startup::{
@@ -28,8 +28,8 @@ use crate::cdc::publication::SourceObjects;
 use crate::cdc::state::CdcState;
 use crate::runtime::blocking::blocking;
 use crate::runtime::startup::StartupProgress;
-use crate::runtime::target::existing;
-use crate::runtime::writers::OwnerCheck;
+use crate::target::startup::existing;
+use crate::target::writers::OwnerCheck;
 
 /// The topics that the stream has needed, although no listed table may have them.
 #[derive(Clone, Debug, Default)]

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::link::TableSetOutlet;
-use crate::cdc::backfill::TrackerLink;
+use crate::cdc::snapshot::TrackerLink;
 use crate::cdc::state::ShardContext;
 use crate::runtime::assignment::ShardAssignment;
 use crate::timing::TIMING;

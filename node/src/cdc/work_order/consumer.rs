@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidewire_cdc::consumer::{ConsumingSystem, TableTopic};
+use tidewire_cdc::decode::{ChangeDecoder, DecoderOptions};
+use tidewire_cdc::snapshot::ChunkLimits;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::consumer::{ConsumingSystem, TableTopic};
-use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
-use tidewire_cdc::stream::snapshot::ChunkLimits;
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::objects::{TopicNames, may_write_to};
 use tidewire_cdc::tables::table_rules::TaskTables;

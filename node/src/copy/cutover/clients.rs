@@ -15,7 +15,7 @@ use tidewire_shared::Fault;
 
 use crate::copy::inspection::InspectedTask;
 use crate::copy::metadata_sync::{CopiedTopics, TopicPair};
-use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::target::startup::REQUEST_TIMEOUT;
 
 /// The comparison for the topics that are not cut over yet. It is empty if the source is
 /// unreachable.

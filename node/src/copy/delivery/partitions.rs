@@ -15,8 +15,8 @@ use crate::copy::admission::TargetTopic;
 use crate::copy::join::{JoinStep, PartitionChange};
 use crate::copy::prepare::{OpenedPartition, OpenedPartitions};
 use crate::copy::slot::PartitionSlot;
-use crate::runtime::sink::Sink;
-use crate::runtime::target::{SinkTopic, step_out_of_order};
+use crate::target::sink::Sink;
+use crate::target::startup::{SinkTopic, step_out_of_order};
 
 impl CopyWriter {
     /// Applies a change. Returns whether the position must be committed at once.

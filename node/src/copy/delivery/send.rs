@@ -16,7 +16,7 @@ use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 use super::{CopyWriter, unknown_slot};
 use crate::copy::admission::RecordDecision;
 use crate::runtime::delivery::{BatchOutcome, TransactionWriter};
-use crate::runtime::sink::OutgoingRecord;
+use crate::target::sink::OutgoingRecord;
 
 /// How far a producer's clock may be ahead of this node's. Later timestamps are ignored when
 /// computing lag.

@@ -27,8 +27,8 @@ use crate::copy::clients::ClusterClient;
 use crate::copy::inspection::{InspectedTask, copy_spec, target_client};
 use crate::copy::maps::PartitionMaps;
 use crate::runtime::work_order::first_shard;
-use crate::task_log::format_fault;
 use crate::task_log::TaskLog;
+use crate::task_log::format_fault;
 
 /// The source offset for each consumed target offset, by source partition.
 type Translations = BTreeMap<PartitionKey, Result<BTreeMap<i64, OffsetTranslation>, Fault>>;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use tidewire_copy::compare::CommittedLog;
 use tidewire_copy::offset_map::{RangeLog, Translator};
-use tidewire_copy::verify::CommittedLog;
 use tidewire_copy::{ConsumerGroup, GroupPartition, LogRecord, PartitionKey};
 use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::OffsetSpec;

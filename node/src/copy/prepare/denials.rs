@@ -8,8 +8,8 @@ use tidewire_shared::{Fault, FaultKind};
 use super::{Preparation, ShardContext};
 use crate::copy::clients::CopyClients;
 use crate::copy::state::CopyState;
-use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::startup::REQUEST_TIMEOUT;
 
 impl Preparation<'_> {
     /// Fails if the user still may not read or write a topic whose block is being retried, and

@@ -14,9 +14,9 @@ use super::{Preparation, ShardContext};
 use crate::copy::admission::TargetTopic;
 use crate::copy::clients::unless_refused;
 use crate::copy::maps::{MappedPartition, ResumedPartition, open_maps};
-use crate::runtime::data_path::PathChoice;
-use crate::runtime::target::{REQUEST_TIMEOUT, step_out_of_order};
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::data_path::PathChoice;
+use crate::target::startup::{REQUEST_TIMEOUT, step_out_of_order};
 
 /// Partitions that are ready to be copied.
 pub(in crate::copy) struct OpenedPartitions {

@@ -11,8 +11,8 @@ use tidewire_shared::documents::spec::{BadCopyRecord, KafkaTask};
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
 use crate::copy::clients::unless_refused;
-use crate::runtime::target::{REQUEST_TIMEOUT, existing};
-use crate::runtime::writers::OwnerCheck;
+use crate::target::startup::{REQUEST_TIMEOUT, existing};
+use crate::target::writers::OwnerCheck;
 
 /// How often to poll for a newly created topic or partition.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

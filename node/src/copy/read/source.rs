@@ -10,8 +10,8 @@ use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::Limits;
 
 use crate::copy::prepare::ShardContext;
-use crate::runtime::data_path::PathChoice;
-use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::target::data_path::PathChoice;
+use crate::target::startup::REQUEST_TIMEOUT;
 
 /// The result of one poll.
 pub(crate) enum PolledRecords {

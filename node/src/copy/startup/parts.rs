@@ -28,12 +28,12 @@ use crate::copy::schemas::SchemaSync;
 use crate::copy::target_ends::TargetEndCheck;
 use crate::lease::Lease;
 use crate::runtime::blocking::blocking;
-use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::monitor::WatchedPins;
-use crate::runtime::target::{SinkTopic, TargetSide};
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::data_path::PathChoice;
+use crate::target::monitor::WatchedPins;
+use crate::target::startup::{SinkTopic, TargetSide};
 
 /// Assembles the reader, the delivery and the monitors.
 pub(super) struct CopyPipelineBuilder<'a> {

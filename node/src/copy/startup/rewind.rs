@@ -22,7 +22,7 @@ use crate::copy::prepare::bounds;
 use crate::copy::state::CopyState;
 use crate::runtime::assignment::{RetiredShard, ShardAssignment};
 use crate::runtime::blocking::blocking;
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
+use crate::target::startup::{REQUEST_TIMEOUT, TargetSide};
 
 /// A stopped shard and its latest position.
 struct StoppedShard<'a> {

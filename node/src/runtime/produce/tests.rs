@@ -21,12 +21,12 @@ use super::*;
 use crate::lease::Lease;
 use crate::runtime::delivery::{BatchOutcome, TransactionWriter};
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
-use crate::runtime::positions::{PositionWriter, SealedPosition};
 use crate::runtime::repeating::RepeatingPart;
-use crate::runtime::sink::{FencedSink, OutgoingRecord, Sink};
-use crate::runtime::spare_producer::{ProducerOrigin, SpareProducer};
 use crate::runtime::stage::{self, Stage, forward};
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::positions::{PositionWriter, SealedPosition};
+use crate::target::sink::{FencedSink, OutgoingRecord, Sink};
+use crate::target::spare_producer::{ProducerOrigin, SpareProducer};
 use crate::task_log::TaskLog;
 
 /// One step of writing a batch.

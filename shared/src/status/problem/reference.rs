@@ -67,7 +67,8 @@ fn problem_reference_is_current() {
         format!("| `{}` | {} | {class}{repair}{health} |\n", cause.as_str(), text(cause))
     }));
     let jobs = JobName::VARIANTS.iter();
-    let jobs = String::from_iter(jobs.map(|job| format!("| `{}` | {} |\n", job.into_str(), text(job))));
+    let jobs =
+        String::from_iter(jobs.map(|job| format!("| `{}` | {} |\n", job.into_str(), text(job))));
 
     expect_test::expect_file!["../../../../docs/reference/problems.md"]
         .assert_eq(&[KINDS, &kinds, WARNINGS, &warnings, JOBS, &jobs].concat());

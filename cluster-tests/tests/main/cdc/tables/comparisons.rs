@@ -393,7 +393,9 @@ fn truncate_that_is_delivered_causes_no_warning_and_no_repair() {
     assert_topic_equals(&mut task, "t");
 
     // The rewrite has the transaction of the truncate.
-    task.sql("TRUNCATE t; INSERT INTO t VALUES (1, 'x'); ALTER TABLE t ALTER note TYPE text USING 'y'");
+    task.sql(
+        "TRUNCATE t; INSERT INTO t VALUES (1, 'x'); ALTER TABLE t ALTER note TYPE text USING 'y'",
+    );
     task.wait_for_log(&["is repaired: 1 written"]);
     assert_eq!(task.run("logs").matches("truncated").count(), 1, "{}", task.run("logs"));
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidewire_shared::{TableOid, TablePositions};
 
 use super::TableSet;
-use crate::stream::snapshot::TaskTable;
+use crate::snapshot::TaskTable;
 
 /// The tables that a new set treats in another way than the one in force.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

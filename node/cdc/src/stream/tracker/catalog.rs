@@ -9,7 +9,7 @@ use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{Catalog, DriftCause, DriftClass, Lsn, TableOid, Xid};
 
 use super::TableTracker;
-use crate::stream::catalog::{CatalogObservation, hidden};
+use crate::catalog::{CatalogObservation, hidden};
 use crate::tables::relation::Relation;
 use crate::tables::table_state::{RestrictionChange, TableEvent};
 
@@ -124,8 +124,8 @@ impl TableTracker {
         }
 
         let has_records = self.states.has_records(table);
-        let is_delivered = (has_deletes || operations.truncate || !has_records)
-            && !self.states.awaits_rows(table);
+        let is_delivered =
+            (has_deletes || operations.truncate || !has_records) && !self.states.awaits_rows(table);
         self.apply(table, TableEvent::TruncatePassed(is_delivered.then_some(xid)));
         if is_delivered {
             self.observations.note_truncate(table, xid);

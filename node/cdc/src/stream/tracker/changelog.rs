@@ -4,7 +4,7 @@
 use tidewire_shared::TableOid;
 
 use super::TableTracker;
-use crate::stream::snapshot::{RowImages, StreamedChange};
+use crate::snapshot::{RowImages, StreamedChange};
 use crate::tables::table_state::TableEvent;
 use crate::values::change::ChangeOperation;
 

@@ -1,4 +1,4 @@
-//! Lends the tables' states to the [`Merger`](crate::stream::snapshot::ChunkMerger), whose methods
+//! Lends the tables' states to the [`Merger`](crate::snapshot::ChunkMerger), whose methods
 //! of the same names describe each step.
 
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use tidewire_shared::RowKey;
 
 use super::TableTracker;
-use crate::stream::snapshot::{OrderRequest, RepairRecord, StreamedChange};
+use crate::snapshot::{OrderRequest, RepairRecord, StreamedChange};
 
 impl TableTracker {
     /// Whether [`Self::observe`] needs any changes.

@@ -7,7 +7,7 @@
 use tidewire_shared::{DriftCause, PartialRows, RowKey, TableOid};
 
 use super::TableTracker;
-use crate::stream::snapshot::{RowImages, StreamedChange};
+use crate::snapshot::{RowImages, StreamedChange};
 use crate::values::change::ChangeOperation;
 
 /// The maximum total size of the keys of partial rows, which are part of every position record.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tidewire_shared::TableOid;
 
 use super::TableTracker;
-use crate::stream::catalog::CatalogObservation;
-use crate::stream::snapshot::{ChunkMerger, NeighbourKeys, RepairRounds};
+use crate::catalog::CatalogObservation;
+use crate::snapshot::{ChunkMerger, NeighbourKeys, RepairRounds};
 use crate::stream::table_set::{TableSet, TableSetChanges};
 
 /// The set that a stream follows, and what has changed since the start of the stream.

@@ -93,7 +93,8 @@ impl TableStates {
                     self.note_stray_records(table, count);
                 }
                 self.edit_comparison(table, |state| {
-                    state.repeated_rows = repeated_rows.into_iter().chain(state.repeated_rows).min();
+                    state.repeated_rows =
+                        repeated_rows.into_iter().chain(state.repeated_rows).min();
                 });
             }
             TableFinding::Differs(differences) => self.note_differences(table, now, differences),
@@ -104,7 +105,12 @@ impl TableStates {
 
     /// Ends a scheduled attempt, and returns the finding that counts. [`MAX_FAILED_COMPARISONS`]
     /// failures in a row count as inconclusive.
-    fn end_attempt(&mut self, table: TableOid, now: WallTime, finding: TableFinding) -> TableFinding {
+    fn end_attempt(
+        &mut self,
+        table: TableOid,
+        now: WallTime,
+        finding: TableFinding,
+    ) -> TableFinding {
         let failures = match (&finding, self.comparison(table)) {
             (TableFinding::Failed(_), Some(state)) => state.failed_attempts.saturating_add(1),
             _ => 0,

@@ -1,7 +1,9 @@
 //! What a comparison has found out about one table.
 
 use tidewire_shared::positions::table_catalog::ComparisonState;
-use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass, TableOid, TablePositions, counted};
+use tidewire_shared::{
+    ByteSize, Fault, FaultKind, Remedy, RetryClass, TableOid, TablePositions, counted,
+};
 
 /// Why the topic of some formats keeps a row under its former key.
 pub(crate) const HIDDEN_KEY_CHANGES: &str =

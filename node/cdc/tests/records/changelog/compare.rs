@@ -1,13 +1,13 @@
 //! Compares the model's topic with rows of its table, as the node does with temporary files.
 
-use tidewire_cdc::checks::backfill::LookupKey;
-use tidewire_cdc::checks::verify::{
+use tidewire_cdc::compare::{
     BucketFold, Continuity, DifferingKey, EncodedRows, EntryCollector, KeyEntry, RowIdentity,
     TableHistory, TopicRecord,
 };
+use tidewire_cdc::decode::ChangeDecoder;
+use tidewire_cdc::snapshot::backfill::LookupKey;
+use tidewire_cdc::snapshot::{Chunk, RepairKey, StaleRow};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::ChangeDecoder;
-use tidewire_cdc::stream::snapshot::{Chunk, RepairKey, StaleRow};
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
 
 use super::source::key;

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use tidewire_cdc::checks::verify::{Caveat, ChangelogScope, Continuity, Correction};
-use tidewire_cdc::stream::encode::reader::ParsedChange;
-use tidewire_cdc::stream::encode::reader_for;
-use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, NeighbourKeys, TableShape};
+use tidewire_cdc::compare::{Caveat, ChangelogScope, Continuity, Correction};
+use tidewire_cdc::encode::reader::ParsedChange;
+use tidewire_cdc::encode::reader_for;
+use tidewire_cdc::snapshot::{Chunk, ChunkKind, ChunkRows, NeighbourKeys, TableShape};
 use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::TableEvent;

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_cdc::stream::snapshot::{
-    Chunk, ChunkKind, ChunkRows, KeyInterval, TableShape, TaskTable,
-};
+use tidewire_cdc::snapshot::{Chunk, ChunkKind, ChunkRows, KeyInterval, TableShape, TaskTable};
 use tidewire_cdc::values::facts::{ReplicaIdentity, TableFacts};
 use tidewire_cdc::values::visibility::Visibility;
 use tidewire_shared::{Lsn, RowKey, ScanRange, TableOid, Xid};

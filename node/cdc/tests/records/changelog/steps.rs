@@ -6,15 +6,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use tidewire_cdc::checks::backfill::{
+use tidewire_cdc::compare::Continuity;
+use tidewire_cdc::snapshot::backfill::{
     self, ComparisonMode, ComparisonRequest, ComparisonSteps, KeyLookup, LookupKey, LookupResult,
     OpenSourceTransaction, PipelineSteps, RepairKeyStore, RepairPass, ScanChunks, StatusUpdate,
     TableDifferences, TableOutcomes,
 };
-use tidewire_cdc::checks::verify::Continuity;
-use tidewire_cdc::stream::snapshot::{
-    Chunk, ChunkKind, ChunkLimits, KeyInterval, PageOrder, TaskTable,
-};
+use tidewire_cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, KeyInterval, PageOrder, TaskTable};
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::values::change::RecordAddress;
 use tidewire_cdc::values::visibility::Visibility;

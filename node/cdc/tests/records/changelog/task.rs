@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use tidewire_cdc::stream::batch::{BatchEnd, ChangeBatch};
-use tidewire_cdc::stream::decode::{
+use tidewire_cdc::decode::{
     ChangeDecoder, DecoderNeed, DecoderOptions, TruncateOutcome, TruncatedTable,
 };
-use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_cdc::stream::snapshot::Chunk;
+use tidewire_cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::snapshot::Chunk;
+use tidewire_cdc::stream::batch::{BatchEnd, ChangeBatch};
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::table_state::{TableEvent, TableStates};
 use tidewire_cdc::values::change::ChangeIdentity;

@@ -1,6 +1,6 @@
 //! Tests dead letters for changes that cannot be encoded.
 
-use tidewire_cdc::stream::encode::{DeadLetterTopic, EncodedRecord};
+use tidewire_cdc::encode::{DeadLetterTopic, EncodedRecord};
 use tidewire_shared::documents::spec::{ColumnChoice, ObjectRule, Operations};
 
 use super::*;

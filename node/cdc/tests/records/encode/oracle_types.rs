@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_cdc::stream::encode::source_text;
+use tidewire_cdc::encode::source_text;
 use tidewire_cdc::values::facts::TypeFacts;
 use tidewire_shared::documents::spec::TimeMode;
 

@@ -1,7 +1,7 @@
 //! Tests decoding the encoder's output.
 
-use tidewire_cdc::stream::encode::reader::{DeliveredColumns, PrintableChange};
-use tidewire_cdc::stream::encode::reader_for;
+use tidewire_cdc::encode::reader::{DeliveredColumns, PrintableChange};
+use tidewire_cdc::encode::reader_for;
 
 use super::*;
 

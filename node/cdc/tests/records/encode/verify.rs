@@ -1,6 +1,6 @@
 //! Tests the comparison of source rows with delivered records, in every format.
 
-use tidewire_cdc::checks::verify::{
+use tidewire_cdc::compare::{
     BucketFold, Caveat, EncodedRows, EntryCollector, Mismatch, RowIdentity, TableTally,
     TableVerdict, TopicRecord,
 };

@@ -1,6 +1,6 @@
 //! Several tables in an attempt, several ranges in a read, and several threads in the encoder.
 
-use tidewire_cdc::stream::encode::DeadLetterTopic;
+use tidewire_cdc::encode::DeadLetterTopic;
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_shared::DriftCause;
 use tidewire_shared::documents::spec::LsnMode;

@@ -1,6 +1,6 @@
 //! Reads that may see more transactions than is known, and tables with a hidden row ID.
 
-use tidewire_cdc::stream::decode::encoding_state;
+use tidewire_cdc::decode::encoding_state;
 use tidewire_cdc::values::facts::POLARDB_ROWID;
 use tidewire_shared::Xid;
 

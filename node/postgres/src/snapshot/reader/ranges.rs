@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits};
+use tidewire_cdc::snapshot::{Chunk, ChunkKind, ChunkLimits};
 use tidewire_shared::{Fault, RowKey, TableScan};
 use tokio::time::{Instant, timeout};
 

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use futures::future::join_all;
-use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits, scan_key};
+use tidewire_cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, scan_key};
 use tidewire_cdc::values::facts::TableFacts;
 use tidewire_shared::{Fault, ScanRange, TableOid, TableScan};
 use tokio::time::timeout;

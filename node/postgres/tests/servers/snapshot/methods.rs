@@ -1,6 +1,6 @@
 //! Parallel ranges, page order, and small tables that share a transaction.
 
-use tidewire_cdc::stream::snapshot::PageOrder;
+use tidewire_cdc::snapshot::PageOrder;
 use tidewire_postgres::snapshot::ScanOrder;
 use tidewire_shared::TableScan;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidewire_cdc::replication::reconnect::{
     ExpectedSlot, FirstSlot, SlotOrigin, first_position, is_lost,
 };
-use tidewire_cdc::stream::snapshot::TableRoster;
+use tidewire_cdc::snapshot::TableRoster;
 use tidewire_cdc::tables::table_state::TableStates;
 use tidewire_cdc::values::facts::Topology;
 use tidewire_cdc::values::identifier::identifier;
@@ -17,8 +17,8 @@ use tidewire_shared::{Fault, FaultKind, PgPosition, Remedy, TablePositions};
 use tokio::time::Instant;
 
 use super::SourceSide;
-use crate::runtime::target::step_out_of_order;
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::target::startup::step_out_of_order;
 use crate::timing::TIMING;
 
 /// How often the open transactions that block slot creation are reported.
