@@ -229,7 +229,7 @@ mod tests {
         search.current_dir(cargo::repo_root()).args([
             "grep",
             "--no-index",
-            "stream::encode",
+            "tidewire_cdc::encode",
             KAFKA_CLIENT,
         ]);
         assert_eq!(search.status().unwrap().code(), Some(1));

@@ -382,7 +382,7 @@ fn repeated_record_of_a_table_without_a_key_is_a_difference() {
 
 #[test]
 fn truncate_that_is_delivered_causes_no_warning_and_no_repair() {
-    let mut task = start_hourly("compared-truncated", TABLE, "");
+    let mut task = start_hourly("compared-truncated", TABLE, "snapshot.method: auto");
     for rows in 4..=6 {
         task.sql(&format!("TRUNCATE t; INSERT INTO t SELECT generate_series(1, {rows})"));
         wait_for_table(&task, "t", |table| {
