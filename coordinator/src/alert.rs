@@ -29,5 +29,7 @@ mod send;
 mod sign;
 mod webhook;
 
-pub(crate) use dispatcher::delivery_status;
+pub(crate) use dispatcher::{AlertDispatcher, delivery_status};
+pub(crate) use evaluate::AlertEvaluator;
 pub(crate) use notification::{Notification, subject};
+pub(crate) use quorum::QuorumMonitor;

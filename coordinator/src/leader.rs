@@ -42,12 +42,19 @@ use tidewire_coordinator_core::{LeaderTiming, may_renew};
 use tidewire_shared::{MonotonicTime, NodeName};
 use tokio::sync::Notify;
 
-pub(crate) use audit::DocumentAccess;
-pub(crate) use drill::DrillError;
-pub(crate) use failback::are_opposite;
+pub(crate) use activity::ActivityReplicator;
+pub(crate) use audit::{AuditLogger, DocumentAccess};
+pub(crate) use certificates::CertificateRenewer;
+pub(crate) use comparisons::CopyComparer;
+pub(crate) use drill::{DrillError, DrillRunner};
+pub(crate) use failback::{FailbackTranslator, are_opposite};
+pub(crate) use idle_wal::IdleWalMonitor;
+pub(crate) use indicators::IndicatorRecorder;
 pub(crate) use limits::SizeError;
 pub(crate) use neighbours::{in_use, other_topics, target_topic_rules};
+pub(crate) use node_contact::NodeContactMonitor;
 pub(crate) use observation::{wire_generation, wire_hint};
+pub(crate) use reconcile_loop::Reconciler;
 pub(crate) use session::{OpenError, SessionKey};
 pub(crate) use term::LeaderTerm;
 pub(crate) use verify::RemoteVerification;
@@ -83,7 +90,7 @@ pub(crate) struct LeaderHandle {
 }
 
 impl LeaderHandle {
-    /// Creates a handle with no term. [`LeaderHandle::run`] starts one when this coordinator is
+    /// Creates a handle with no term. The [`Reconciler`] starts one when this coordinator is
     /// elected.
     pub(crate) fn new(handle: RaftHandle, timing: LeaderTiming, vault: Vault) -> Self {
         Self {

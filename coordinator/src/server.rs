@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::alert::{AlertDispatcher, AlertEvaluator, QuorumMonitor};
 use crate::api::task::recover::recover_lost_slots;
 use crate::auth::{
     check_tokens_have_certificate, import_initial_token, publish_revocations, tokenless_policy,
@@ -23,8 +24,12 @@ use crate::auth::{
 use crate::config::CoordinatorConfig;
 use crate::formation;
 use crate::grpc;
-use crate::leader::LeaderHandle;
 use crate::leader::certificates::AuthorityFiles;
+use crate::leader::{
+    ActivityReplicator, AuditLogger, CertificateRenewer, CopyComparer, DrillRunner,
+    FailbackTranslator, IdleWalMonitor, IndicatorRecorder, LeaderHandle, NodeContactMonitor,
+    Reconciler,
+};
 use crate::raft::CoordinatorIdentity;
 use crate::raft::start::{FIRST_ID, RaftStores};
 use crate::readiness::report_health;
@@ -271,21 +276,21 @@ fn start_tasks(
         supervisor.watch_until_done("revocations", publish_revocations(raft())),
         supervisor.watch_until_done(
             "coordinator-certificate",
-            leader().keep_certificate_renewed(authority),
+            CertificateRenewer { leader: leader() }.run(authority),
         ),
-        supervisor.watch("reconcile", leader().run()),
-        supervisor.watch("node-contact", leader().yield_to_reachable_follower()),
-        supervisor.watch("idle-wal", leader().monitor_idle_wal()),
+        supervisor.watch("reconcile", Reconciler { leader: leader() }.run()),
+        supervisor.watch("node-contact", NodeContactMonitor { leader: leader() }.run()),
+        supervisor.watch("idle-wal", IdleWalMonitor { leader: leader() }.run()),
         supervisor.watch("lost-slots", recover_lost_slots(leader())),
-        supervisor.watch("failback", leader().translate_offsets_back()),
-        supervisor.watch("comparisons", leader().compare_copies()),
-        supervisor.watch("indicators", leader().record_indicators()),
-        supervisor.watch("activity", leader().replicate_activity()),
-        supervisor.watch("audit-log", leader().log_audit_entries()),
-        supervisor.watch("drills", leader().run_drills()),
-        supervisor.watch("alert-rules", leader().watch_alerts()),
-        supervisor.watch("alert-delivery", leader().deliver_alerts()),
-        supervisor.watch("quorum-alert", leader().alert_on_quorum_loss(election_timeout)),
+        supervisor.watch("failback", FailbackTranslator { leader: leader() }.run()),
+        supervisor.watch("comparisons", CopyComparer { leader: leader() }.run()),
+        supervisor.watch("indicators", IndicatorRecorder { leader: leader() }.run()),
+        supervisor.watch("activity", ActivityReplicator { leader: leader() }.run()),
+        supervisor.watch("audit-log", AuditLogger { leader: leader() }.run()),
+        supervisor.watch("drills", DrillRunner { leader: leader() }.run()),
+        supervisor.watch("alert-rules", AlertEvaluator { leader: leader() }.run()),
+        supervisor.watch("alert-delivery", AlertDispatcher { leader: leader() }.run()),
+        supervisor.watch("quorum-alert", QuorumMonitor { leader: leader() }.run(election_timeout)),
     ])
 }
 

@@ -26,16 +26,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The delivery task of each channel that has a post in flight.
 type InFlight = BTreeMap<ChannelName, tokio::task::Id>;
 
-impl LeaderHandle {
+/// The loop that sends the messages of the outbox.
+#[derive(Clone)]
+pub(crate) struct AlertDispatcher {
+    pub(crate) leader: LeaderHandle,
+}
+
+impl AlertDispatcher {
     /// Delivers alerts until the coordinator stops. Idle while this coordinator is not the leader.
-    pub(crate) async fn deliver_alerts(self) {
-        let mut states = self.handle().watch_state();
+    pub(crate) async fn run(self) {
+        let mut states = self.leader.handle().watch_state();
         let mut deliveries = JoinSet::new();
         let mut in_flight = InFlight::new();
         let pacer = WebhookPacer::default();
 
         loop {
-            if !self.is_leader() {
+            if !self.leader.is_leader() {
                 // The next leader delivers the queued messages.
                 deliveries.abort_all();
             } else {
@@ -64,7 +70,7 @@ impl LeaderHandle {
     /// Sends the channel's oldest waiting messages in one post, and records the results.
     async fn deliver(self, channel: ChannelName, pacer: WebhookPacer) {
         // The linearizable read prevents a deposed leader from sending.
-        let Ok(state) = self.handle().read_linearizable().await else {
+        let Ok(state) = self.leader.handle().read_linearizable().await else {
             return tokio::time::sleep(POLL_INTERVAL).await;
         };
         let Some((post, messages)) = next_post(&state, &channel, |message| self.render(message))
@@ -74,7 +80,7 @@ impl LeaderHandle {
         drop(state);
 
         let merged = messages.len() > 1;
-        let (attempts, result) = self.send_alert(&channel, &post, merged, &pacer).await;
+        let (attempts, result) = self.leader.send_alert(&channel, &post, merged, &pacer).await;
         // A receiver can reject a post for the content of one message, which must not fail the
         // others.
         let resends_singly = merged
@@ -82,7 +88,7 @@ impl LeaderHandle {
 
         for message in messages {
             let (extra_attempts, result) = if resends_singly {
-                self.send_alert(&channel, &self.render(&message), false, &pacer).await
+                self.leader.send_alert(&channel, &self.render(&message), false, &pacer).await
             } else {
                 (0, result.clone())
             };
@@ -104,12 +110,12 @@ impl LeaderHandle {
     }
 
     fn render(&self, message: &AlertMessage) -> Notification {
-        let state = self.handle().state();
-        let problems = match (state.task(&message.task_id), self.lock().as_ref()) {
+        let state = self.leader.handle().state();
+        let problems = match (state.task(&message.task_id), self.leader.lock().as_ref()) {
             (Some(task), Some(term)) => term.problems(&state, task, clock::monotonic_now()),
             _ => Vec::new(),
         };
-        Notification::from_message(message, &problems, &self.handle().identity().cluster)
+        Notification::from_message(message, &problems, &self.leader.handle().identity().cluster)
     }
 
     async fn record_delivery(
@@ -127,16 +133,18 @@ impl LeaderHandle {
             }
         }
         let kind = CommandKind::RecordPush { message: message.id, channel, push };
-        while self.is_leader() {
+        while self.leader.is_leader() {
             let command = RaftCommand::internal(clock::wall_now(), kind.clone());
-            match self.handle().propose(command).await {
+            match self.leader.handle().propose(command).await {
                 Ok(_) => return,
                 Err(error) => tracing::warn!(%error, "could not record the alert delivery status"),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
 
+impl LeaderHandle {
     /// Sends a notification once and immediately, ahead of any queued alerts.
     ///
     /// # Errors

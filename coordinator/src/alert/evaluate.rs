@@ -9,9 +9,14 @@ use crate::leader::LeaderHandle;
 
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
 
-impl LeaderHandle {
+/// The loop that fires and resolves alerts.
+pub(crate) struct AlertEvaluator {
+    pub(crate) leader: LeaderHandle,
+}
+
+impl AlertEvaluator {
     /// Evaluates alerts until the coordinator stops. Idle while this coordinator is not the leader.
-    pub(crate) async fn watch_alerts(self) {
+    pub(crate) async fn run(self) {
         loop {
             tokio::time::sleep(EVALUATION_INTERVAL).await;
             let moves = self.alert_transitions();
@@ -25,7 +30,7 @@ impl LeaderHandle {
             // Await the proposal so that the next evaluation sees its effect. Transitions that are
             // not committed are detected again.
             if let Err(error) =
-                self.handle().propose(RaftCommand::internal(clock::wall_now(), kind)).await
+                self.leader.handle().propose(RaftCommand::internal(clock::wall_now(), kind)).await
             {
                 tracing::warn!(%error, "could not record alert transitions");
             }
@@ -33,20 +38,20 @@ impl LeaderHandle {
     }
 
     fn alert_transitions(&self) -> Vec<AlertTransition> {
-        if !self.is_leader() {
+        if !self.leader.is_leader() {
             return Vec::new();
         }
         let now = clock::now();
         // Without a quorum nothing can be committed, and another leader may be active.
-        if !may_renew(self.handle().quorum_acked_at(), self.timing(), now.monotonic) {
+        if !may_renew(self.leader.handle().quorum_acked_at(), self.leader.timing(), now.monotonic) {
             return Vec::new();
         }
-        let state = self.handle().state();
-        let mut term = self.lock();
+        let state = self.leader.handle().state();
+        let mut term = self.leader.lock();
         let Some(term) = term.as_mut() else { return Vec::new() };
         term.record_problems(&state, now);
 
-        let clear_after = self.timing().alert_clear;
+        let clear_after = self.leader.timing().alert_clear;
         term.alerts.evaluate(&state, &term.observed, &term.idle_wal, now, clear_after)
     }
 }

@@ -25,11 +25,16 @@ pub(super) struct QuorumLoss {
     pub(super) fault: Fault,
 }
 
-impl LeaderHandle {
+/// The loop that watches for the loss of the quorum.
+pub(crate) struct QuorumMonitor {
+    pub(crate) leader: LeaderHandle,
+}
+
+impl QuorumMonitor {
     /// Sends the alert about a lost quorum, and its resolution, until the coordinator stops.
-    pub(crate) async fn alert_on_quorum_loss(self, election_timeout: Duration) {
-        let cluster = &self.handle().identity().cluster;
-        let clear_time = self.timing().alert_clear;
+    pub(crate) async fn run(self, election_timeout: Duration) {
+        let cluster = &self.leader.handle().identity().cluster;
+        let clear_time = self.leader.timing().alert_clear;
         let pacer = WebhookPacer::default();
         loop {
             self.wait_until_steady(false, election_timeout * ELECTION_TIMEOUTS).await;
@@ -53,32 +58,32 @@ impl LeaderHandle {
     }
 
     async fn wait_until(&self, has_leader: bool) {
-        while self.handle().has_live_leader() != has_leader {
+        while self.leader.handle().has_live_leader() != has_leader {
             sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn describe_loss(&self) -> QuorumLoss {
-        let reachability = self.handle().reachability().await;
+        let reachability = self.leader.handle().reachability().await;
         let remedy = Remedy::run(
             "start or reconnect the coordinators, because no task can fail over without a majority",
             "tidewire cluster status",
         );
         QuorumLoss {
-            coordinator: self.handle().identity().name.clone(),
+            coordinator: self.leader.handle().identity().name.clone(),
             since: clock::wall_now(),
             fault: Fault::new(FaultKind::Coordination, "cluster", reachability).remedy(remedy),
         }
     }
 
     async fn send_to_all(&self, notification: &Notification, pacer: &WebhookPacer) {
-        let state = self.handle().state();
+        let state = self.leader.handle().state();
         let channels: Vec<_> =
             state.alerts().channels().map(|channel| channel.document().name.clone()).collect();
         drop(state);
 
         let deliveries = channels.into_iter().map(|channel| async move {
-            let (_, result) = self.send_alert(&channel, notification, false, pacer).await;
+            let (_, result) = self.leader.send_alert(&channel, notification, false, pacer).await;
             if let Err(error) = result {
                 tracing::warn!(%channel, why = error.why, "alert delivery failed");
             }

@@ -186,6 +186,38 @@ impl Throttle {
     }
 }
 
+/// The loop that writes new audit entries to the log of the process.
+pub(crate) struct AuditLogger {
+    pub(crate) leader: LeaderHandle,
+}
+
+impl AuditLogger {
+    /// Copies every new audit entry to this coordinator's log, where it outlives the audit log's
+    /// limit. Followers do so too, because a leader may fail between committing and logging.
+    pub(crate) async fn run(self) {
+        let started_at = clock::wall_now();
+        let mut states = self.leader.handle.watch_state();
+        let mut last = None;
+        loop {
+            let state = Arc::clone(&states.borrow_and_update());
+            // Skip entries from before this process started, which come from replaying the Raft
+            // log.
+            for entry in entries_after(&state, last.as_ref())
+                .filter(|entry| WallTime::from_millis(entry.at_ms) >= started_at)
+            {
+                let AuditEntry { object, action, refused, .. } = entry;
+                let by = if entry.by.is_empty() { "cluster" } else { &entry.by };
+                tracing::info!(by, object, action, refused, "audit");
+            }
+            last = state.audit().last().cloned();
+            drop(state);
+            if states.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
 impl LeaderHandle {
     /// Audits a work order, if it runs on a caller's behalf.
     pub(super) async fn audit_work(&self, work: &Work) -> Result<(), WorkError> {
@@ -242,31 +274,6 @@ impl LeaderHandle {
         let kind = CommandKind::RecordAction { object: object.to_owned(), action, refused: None };
         let command = RaftCommand::internal(clock::wall_now(), kind).requested_by(self.caller());
         self.handle.propose(command).await.map(drop)
-    }
-
-    /// Copies every new audit entry to this coordinator's log, where it outlives the audit log's
-    /// limit. Followers do so too, because a leader may fail between committing and logging.
-    pub(crate) async fn log_audit_entries(self) {
-        let started_at = clock::wall_now();
-        let mut states = self.handle.watch_state();
-        let mut last = None;
-        loop {
-            let state = Arc::clone(&states.borrow_and_update());
-            // Skip entries from before this process started, which come from replaying the Raft
-            // log.
-            for entry in entries_after(&state, last.as_ref())
-                .filter(|entry| WallTime::from_millis(entry.at_ms) >= started_at)
-            {
-                let AuditEntry { object, action, refused, .. } = entry;
-                let by = if entry.by.is_empty() { "cluster" } else { &entry.by };
-                tracing::info!(by, object, action, refused, "audit");
-            }
-            last = state.audit().last().cloned();
-            drop(state);
-            if states.changed().await.is_err() {
-                return;
-            }
-        }
     }
 }
 

@@ -93,6 +93,49 @@ pub(crate) fn is_member(raft: &RaftHandle, member: &MemberName) -> bool {
     }
 }
 
+/// The loop that renews this coordinator's certificate.
+pub(crate) struct CertificateRenewer {
+    pub(crate) leader: LeaderHandle,
+}
+
+impl CertificateRenewer {
+    /// Reports this coordinator's certificate to the leader, and installs its renewals.
+    pub(crate) async fn run(self, authority: AuthorityFiles) {
+        let dialer = self.leader.handle().dialer();
+        if let Some(credentials) = dialer.credentials()
+            && dialer.uses_tls()
+        {
+            credentials
+                .keep_renewed(|expiry| {
+                    self.report_own(&authority, credentials.certificate(), expiry)
+                })
+                .await;
+        }
+    }
+
+    async fn report_own(
+        &self,
+        authority: &AuthorityFiles,
+        certificate: Arc<MemberCertificate>,
+        expiry: CertificateExpiry,
+    ) -> Result<Option<String>, Status> {
+        let raft = self.leader.handle();
+        let name = self.leader.handle().identity().name.clone();
+        let leader = raft.leader().ok_or_else(|| error::not_leader(None))?;
+        if leader.name == name {
+            let member = MemberName::Coordinator(tidewire_proto::convert::parsed("name", &name)?);
+            return self.leader.renew_certificate(authority, member, certificate, expiry).await;
+        }
+        let channel = raft.dialer().channel(&leader.address);
+        let channel = channel.map_err(|fault| Status::unavailable(fault.message))?;
+        let CertificateExpiry { certificate: expires_at_s, ca: ca_expires_at_s } = expiry;
+        let request = RenewCertificateRequest { name, expires_at_s, ca_expires_at_s };
+        let request = request_for(Some(&raft.identity().cluster), request);
+        let response = EnrollmentServiceClient::new(channel).renew_certificate(request).await?;
+        Ok(response.into_inner().certificate)
+    }
+}
+
 impl LeaderHandle {
     /// Returns the reports of the current members.
     pub(crate) fn certificate_reports(&self) -> BTreeMap<MemberName, Report> {
@@ -154,42 +197,6 @@ impl LeaderHandle {
         let report = Report { certificate, expiry, renewal, term, renewed: renewed.clone() };
         self.certificates.lock().insert(member, report);
         Ok(renewed)
-    }
-
-    /// Reports this coordinator's certificate to the leader, and installs its renewals.
-    pub(crate) async fn keep_certificate_renewed(self, authority: AuthorityFiles) {
-        let dialer = self.handle().dialer();
-        if let Some(credentials) = dialer.credentials()
-            && dialer.uses_tls()
-        {
-            credentials
-                .keep_renewed(|expiry| {
-                    self.report_own(&authority, credentials.certificate(), expiry)
-                })
-                .await;
-        }
-    }
-
-    async fn report_own(
-        &self,
-        authority: &AuthorityFiles,
-        certificate: Arc<MemberCertificate>,
-        expiry: CertificateExpiry,
-    ) -> Result<Option<String>, Status> {
-        let raft = self.handle();
-        let name = self.handle().identity().name.clone();
-        let leader = raft.leader().ok_or_else(|| error::not_leader(None))?;
-        if leader.name == name {
-            let member = MemberName::Coordinator(tidewire_proto::convert::parsed("name", &name)?);
-            return self.renew_certificate(authority, member, certificate, expiry).await;
-        }
-        let channel = raft.dialer().channel(&leader.address);
-        let channel = channel.map_err(|fault| Status::unavailable(fault.message))?;
-        let CertificateExpiry { certificate: expires_at_s, ca: ca_expires_at_s } = expiry;
-        let request = RenewCertificateRequest { name, expires_at_s, ca_expires_at_s };
-        let request = request_for(Some(&raft.identity().cluster), request);
-        let response = EnrollmentServiceClient::new(channel).renew_certificate(request).await?;
-        Ok(response.into_inner().certificate)
     }
 }
 

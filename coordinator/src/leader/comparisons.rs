@@ -30,16 +30,21 @@ const PAUSE_FACTOR: u32 = 3;
 /// The most results in one Raft command.
 const MAX_RESULTS: usize = 200;
 
-impl LeaderHandle {
+/// The loop that has the topics of copies compared.
+pub(crate) struct CopyComparer {
+    pub(crate) leader: LeaderHandle,
+}
+
+impl CopyComparer {
     /// Compares the topics that are due, until the coordinator stops. One comparison runs in the
     /// cluster at a time. Idle while this coordinator is not the leader.
-    pub(crate) async fn compare_copies(self) {
+    pub(crate) async fn run(self) {
         let mut schedules = BTreeMap::<TaskId, ComparisonSchedule>::new();
         let mut resumes_at = Instant::now();
         loop {
             sleep(ROUND_INTERVAL).await;
-            let state = self.handle.state();
-            if !self.is_leader() {
+            let state = self.leader.handle.state();
+            if !self.leader.is_leader() {
                 schedules.clear();
                 continue;
             }
@@ -69,15 +74,15 @@ impl LeaderHandle {
     async fn record_reported_lags(&self, id: &TaskId) {
         let began_at = clock::wall_now();
         let lags = self.reported_lags(id).unwrap_or_default();
-        self.record_lags(id, began_at, lags).await;
+        self.leader.record_lags(id, began_at, lags).await;
     }
 
     /// Returns the lag of each cut-over topic that has one, or `None` if nothing is reported.
     fn reported_lags(&self, id: &TaskId) -> Option<BTreeMap<String, u64>> {
-        let state = self.handle.state();
+        let state = self.leader.handle.state();
         let task = state.task(id).filter(|task| task.may_run())?;
         let holds = state.topic_holds(task.name());
-        let term = self.lock();
+        let term = self.leader.lock();
         let term = term.as_ref()?;
         // The report of a shard that has yet to restart may be from before the cutover.
         if holds.is_empty() || !term.observed.follows_topic_holds(task) {
@@ -96,24 +101,6 @@ impl LeaderHandle {
         Some(lags)
     }
 
-    /// Stores the verdicts on topics that a cutover has stopped with these numbers of uncopied
-    /// offsets. `began_at` precedes the reading of the offsets.
-    pub(crate) async fn record_lags(
-        &self,
-        task: &TaskId,
-        began_at: WallTime,
-        lags: BTreeMap<String, u64>,
-    ) {
-        let state = self.handle.state();
-        let uncompared = CopyVerdicts::default();
-        let verdicts = state.verdicts(task).unwrap_or(&uncompared);
-        let results = lags.into_iter().filter_map(|(topic, lag)| {
-            let result = verdicts.result_of_lag(&topic, lag, clock::wall_now())?;
-            Some((topic, result))
-        });
-        self.record_results(task, began_at, results.collect()).await;
-    }
-
     /// Returns the topics of a task that are due, if there are any. Removes the verdicts on topics
     /// that the task no longer has.
     async fn due_topics(
@@ -121,7 +108,7 @@ impl LeaderHandle {
         id: &TaskId,
         schedule: &mut ComparisonSchedule,
     ) -> Option<Vec<String>> {
-        let state = self.handle.state();
+        let state = self.leader.handle.state();
         let task = state.task(id)?;
         let spec = task.spec().as_copy()?;
         let topics = self.reported_topics(&state, task, schedule)?;
@@ -129,7 +116,7 @@ impl LeaderHandle {
         let verdicts = state.verdicts(id);
         let compared = verdicts.into_iter().flat_map(CopyVerdicts::iter).map(|(topic, _)| topic);
         let departed = compared.filter(|topic| !topics.all.contains(*topic));
-        self.remove_verdicts(id, departed.cloned().collect()).await;
+        self.leader.remove_verdicts(id, departed.cloned().collect()).await;
 
         let first_retry = fault_point::timer("comparison_retry").unwrap_or(FIRST_RETRY);
         let intervals =
@@ -146,7 +133,7 @@ impl LeaderHandle {
         task: &Task,
         schedule: &mut ComparisonSchedule,
     ) -> Option<ReportedTopics> {
-        let term = self.lock();
+        let term = self.leader.lock();
         let term = term.as_ref()?;
         let now = clock::monotonic_now();
         if !task.may_run() || !term.observed.is_streaming(task, now) {
@@ -225,7 +212,7 @@ impl LeaderHandle {
             }
             to_store.push(result);
         }
-        self.record_verdicts(id, began_at, &[], to_store).await;
+        self.leader.record_verdicts(id, began_at, &[], to_store).await;
     }
 
     /// Has a node compare `topics`, and adds each result to `compared`.
@@ -235,10 +222,11 @@ impl LeaderHandle {
         topics: &[String],
         compared: &mut Vec<ComparedTopic>,
     ) -> Result<(), WorkError> {
-        let state = self.handle.state();
+        let state = self.leader.handle.state();
         let Some(task) = state.task(id) else { return Ok(()) };
         let request = VerifyTaskRequest { topics: topics.to_vec(), ..VerifyTaskRequest::default() };
-        let verification = RemoteVerification::start_scheduled(self.clone(), task, request).await?;
+        let verification =
+            RemoteVerification::start_scheduled(self.leader.clone(), task, request).await?;
         loop {
             sleep(POLL_INTERVAL).await;
             let update = verification.poll().await?;
@@ -247,6 +235,26 @@ impl LeaderHandle {
                 return Ok(());
             }
         }
+    }
+}
+
+impl LeaderHandle {
+    /// Stores the verdicts on topics that a cutover has stopped with these numbers of uncopied
+    /// offsets. `began_at` precedes the reading of the offsets.
+    pub(crate) async fn record_lags(
+        &self,
+        task: &TaskId,
+        began_at: WallTime,
+        lags: BTreeMap<String, u64>,
+    ) {
+        let state = self.handle.state();
+        let uncompared = CopyVerdicts::default();
+        let verdicts = state.verdicts(task).unwrap_or(&uncompared);
+        let results = lags.into_iter().filter_map(|(topic, lag)| {
+            let result = verdicts.result_of_lag(&topic, lag, clock::wall_now())?;
+            Some((topic, result))
+        });
+        self.record_results(task, began_at, results.collect()).await;
     }
 
     /// Stores the verdicts of a comparison of a copy that began at `began_at`, when a cutover had

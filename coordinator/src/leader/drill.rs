@@ -72,6 +72,206 @@ fn refused(object: &str, message: &str, remedy: impl Into<Remedy>) -> DrillError
     CommandRejection::new(RejectionCode::Refused, object, message).with_remedy(remedy).into()
 }
 
+/// The loop that executes the stages of drills.
+pub(crate) struct DrillRunner {
+    pub(crate) leader: LeaderHandle,
+}
+
+impl DrillRunner {
+    /// Advances drills until the coordinator stops.
+    pub(crate) async fn run(self) {
+        loop {
+            let running = self.leader.handle.state().running_drill().cloned();
+            let advanced = match running {
+                Some(drill) if self.leader.is_leader() => {
+                    Box::pin(self.advance(drill)).await.is_ok()
+                }
+                _ => false,
+            };
+            if !advanced {
+                sleep(IDLE_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Executes the drill's current stage and commits the next.
+    async fn advance(&self, mut drill: Drill) -> Result<(), DrillError> {
+        let outcome = match drill.stage {
+            DrillStage::Preparing => self.prepare_and_inject(&mut drill).await,
+            DrillStage::Recovering => self.await_recovery(&mut drill).await,
+            DrillStage::Verifying | DrillStage::Finished => self.verify_target(&mut drill).await,
+        };
+
+        if let Err(error) = outcome {
+            let remedy = match &error {
+                DrillError::NotLeader => return Err(error),
+                DrillError::Refused(it) if !it.advice.is_empty() => format!("; {}", it.advice),
+                _ => String::new(),
+            };
+            let context = match drill.stage {
+                DrillStage::Preparing => "no fault was injected",
+                _ => "the target was not verified",
+            };
+            drill.check(DrillCheckKind::Completion, Err(format!("{context}: {error}{remedy}")));
+            drill.finish(clock::wall_now());
+            self.store(&drill).await.map_err(|_| DrillError::NotLeader)?;
+        }
+
+        if let Some(result) = drill.result() {
+            tracing::info!(drill = drill.id, result = result.as_str(), "drill finished");
+            // Tell the observer to stop reading the target. If this order is lost, its watch
+            // expires.
+            let stop =
+                self.leader.send_step(drill.id, &drill.plan.observer, Step::Stop(NoArguments {}));
+            drop(timeout(REPLY_TIMEOUT, stop).await);
+            // End the victim's fault, which is still in effect if the drill failed early.
+            if let Some((victim, step)) = closing_step(&drill.plan) {
+                drop(timeout(REPLY_TIMEOUT, self.leader.send_step(drill.id, victim, step)).await);
+            }
+        }
+        Ok(())
+    }
+
+    async fn prepare_and_inject(&self, drill: &mut Drill) -> Result<(), DrillError> {
+        let id = drill.id;
+        let plan = drill.plan.clone();
+        if clock::wall_now().abs_diff(WallTime::from_millis(drill.started_at_ms)) > START_TIMEOUT {
+            return Err(DrillError::Failed("the drill was interrupted".to_owned()));
+        }
+        let target = self.poll(&plan, |view, _| watched_shards(&plan, view)).await?;
+        let state = self.leader.handle.state();
+        let watch = Step::Watch(pb::WatchTarget {
+            spec: Some(
+                self.leader
+                    .resolve_spec(state.task(&plan.task).ok_or_else(task_stopped)?.spec())?,
+            ),
+            task_id: plan.task.to_string(),
+            shards: target,
+        });
+        self.leader.complete_step(id, &plan.observer, WAIT_TIMEOUT, || watch.clone()).await?;
+        self.leader
+            .complete_step(id, &plan.observer, WAIT_TIMEOUT, || {
+                Step::Begin(self.reported_positions(&plan))
+            })
+            .await?;
+
+        // Plan again, because the leader or an owner may have changed while the observer was
+        // starting.
+        let current = self
+            .leader
+            .plan_drill(self.leader.count_coordinators().await, plan.fault, &plan.task)
+            .await?;
+        if (current.term, &current.victim, &current.shards)
+            != (plan.term, &plan.victim, &plan.shards)
+        {
+            return Err(refused(
+                "cluster",
+                "the leader or an owner changed",
+                "run the drill again",
+            ));
+        }
+        drill.plan.other_shards = current.other_shards;
+        drill.stage = DrillStage::Recovering;
+        drill.report.injected_at_ms = Some(clock::wall_now().as_millis());
+        let stored = self.store(drill).await;
+        // The next leader takes the stored `Recovering` stage as proof that this process has
+        // exited. The process therefore exits whenever that stage may have committed.
+        if let (DrillVictim::Leader(..), Ok(()) | Err(ProposeError::Unknown)) =
+            (&plan.victim, &stored)
+        {
+            tracing::warn!(drill = id, "exiting abruptly for a drill");
+            std::process::exit(KILLED_EXIT_STATUS);
+        }
+        stored.map_err(|_| DrillError::NotLeader)?;
+        // Send the fault order once and accept a lost response: the victim usually cannot respond,
+        // and the order must not be repeated.
+        if let Some((victim, step)) = self.leader.fault_step(&plan, false)? {
+            match timeout(IDLE_INTERVAL, self.leader.send_step(id, victim, step)).await {
+                Ok(Ok(_) | Err(WorkError::ResponseLost)) | Err(_) => {}
+                Ok(Err(error)) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    async fn await_recovery(&self, drill: &mut Drill) -> Result<(), DrillError> {
+        let (takeover, recovery) = self.await_delivery(drill).await?;
+        let mut report = VictimReport::default();
+        if let Some((victim, step)) = closing_step(&drill.plan) {
+            let pb::DrillStepDone { frozen_ms, cut_connections, .. } =
+                self.leader.complete_step(drill.id, victim, WAIT_TIMEOUT, || step.clone()).await?;
+            report = VictimReport { frozen_for: Duration::from_millis(frozen_ms), cut_connections };
+        }
+        sleep(SETTLE_INTERVAL).await;
+        let plan = &drill.plan;
+        let evidence = self.poll(plan, |view, _| fault_evidence(plan, view, report)).await?;
+        drill.check(DrillCheckKind::Fault, Ok(evidence));
+        // The victim's return must not have stopped delivery again.
+        self.await_delivery(drill).await?;
+        drill.check(DrillCheckKind::Recovery, Ok(recovery));
+        drill.report.takeover = takeover;
+        drill.stage = DrillStage::Verifying;
+        self.store(drill).await.map_err(|_| DrillError::NotLeader)
+    }
+
+    async fn await_delivery(&self, drill: &Drill) -> Result<(TakeoverTimes, String), DrillError> {
+        let mut recovery = RecoveryTracker::default();
+        self.poll(&drill.plan, |view, term| {
+            recovery.observe(drill, view, |node, id| {
+                term.report(node, id).is_some_and(|report| report.caught_up)
+            })
+        })
+        .await
+    }
+
+    async fn verify_target(&self, drill: &mut Drill) -> Result<(), DrillError> {
+        let done = self
+            .leader
+            .complete_step(drill.id, &drill.plan.observer, VERIFY_TIMEOUT, || {
+                Step::Verify(self.reported_positions(&drill.plan))
+            })
+            .await?;
+        drill.conclude(&done.findings.into_iter().map(decode_findings).collect::<Vec<_>>());
+        drill.finish(clock::wall_now());
+        self.store(drill).await.map_err(|_| DrillError::NotLeader)
+    }
+
+    /// Returns the latest position of each at_least_once shard: its owner's, or else its
+    /// checkpoint.
+    fn reported_positions(&self, plan: &DrillPlan) -> pb::ReportedPositions {
+        let records = self.leader.view(|view, _| {
+            plan.shard_ids().filter_map(|id| Some((id.index, latest_record(view, &id)?))).collect()
+        });
+        pb::ReportedPositions { records: records.unwrap_or_default() }
+    }
+
+    async fn store(&self, drill: &Drill) -> Result<(), ProposeError> {
+        let kind = CommandKind::RecordDrill { drill: Arc::new(drill.clone()) };
+        self.leader.handle.propose(RaftCommand::internal(clock::wall_now(), kind)).await.map(drop)
+    }
+
+    /// Polls until `condition` succeeds. Fails with its error at the timeout, or if the task stops.
+    async fn poll<T>(
+        &self,
+        plan: &DrillPlan,
+        mut condition: impl FnMut(LeaderView<'_>, &LeaderTerm) -> Result<T, String>,
+    ) -> Result<T, DrillError> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            if !self.leader.handle.state().task(&plan.task).is_some_and(Task::may_run) {
+                return Err(task_stopped());
+            }
+            match self.leader.view(&mut condition)? {
+                Ok(value) => return Ok(value),
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Err(missing) => {
+                    return Err(DrillError::Failed(format!("after {WAIT_TIMEOUT:?}, {missing}")));
+                }
+            }
+        }
+    }
+}
+
 impl LeaderHandle {
     /// Sets whether a drill may kill this process.
     pub(crate) fn allowing_drills(self, allow_drills: bool) -> Self {
@@ -108,113 +308,6 @@ impl LeaderHandle {
         Ok(plan)
     }
 
-    /// Advances drills until the coordinator stops.
-    pub(crate) async fn run_drills(self) {
-        loop {
-            let running = self.handle.state().running_drill().cloned();
-            let advanced = match running {
-                Some(drill) if self.is_leader() => Box::pin(self.advance(drill)).await.is_ok(),
-                _ => false,
-            };
-            if !advanced {
-                sleep(IDLE_INTERVAL).await;
-            }
-        }
-    }
-
-    /// Executes the drill's current stage and commits the next.
-    async fn advance(&self, mut drill: Drill) -> Result<(), DrillError> {
-        let outcome = match drill.stage {
-            DrillStage::Preparing => self.prepare_and_inject(&mut drill).await,
-            DrillStage::Recovering => self.await_recovery(&mut drill).await,
-            DrillStage::Verifying | DrillStage::Finished => self.verify_target(&mut drill).await,
-        };
-
-        if let Err(error) = outcome {
-            let remedy = match &error {
-                DrillError::NotLeader => return Err(error),
-                DrillError::Refused(it) if !it.advice.is_empty() => format!("; {}", it.advice),
-                _ => String::new(),
-            };
-            let context = match drill.stage {
-                DrillStage::Preparing => "no fault was injected",
-                _ => "the target was not verified",
-            };
-            drill.check(DrillCheckKind::Completion, Err(format!("{context}: {error}{remedy}")));
-            drill.finish(clock::wall_now());
-            self.store(&drill).await.map_err(|_| DrillError::NotLeader)?;
-        }
-
-        if let Some(result) = drill.result() {
-            tracing::info!(drill = drill.id, result = result.as_str(), "drill finished");
-            // Tell the observer to stop reading the target. If this order is lost, its watch
-            // expires.
-            let stop = self.send_step(drill.id, &drill.plan.observer, Step::Stop(NoArguments {}));
-            drop(timeout(REPLY_TIMEOUT, stop).await);
-            // End the victim's fault, which is still in effect if the drill failed early.
-            if let Some((victim, step)) = closing_step(&drill.plan) {
-                drop(timeout(REPLY_TIMEOUT, self.send_step(drill.id, victim, step)).await);
-            }
-        }
-        Ok(())
-    }
-
-    async fn prepare_and_inject(&self, drill: &mut Drill) -> Result<(), DrillError> {
-        let id = drill.id;
-        let plan = drill.plan.clone();
-        if clock::wall_now().abs_diff(WallTime::from_millis(drill.started_at_ms)) > START_TIMEOUT {
-            return Err(DrillError::Failed("the drill was interrupted".to_owned()));
-        }
-        let target = self.poll(&plan, |view, _| watched_shards(&plan, view)).await?;
-        let state = self.handle.state();
-        let watch = Step::Watch(pb::WatchTarget {
-            spec: Some(self.resolve_spec(state.task(&plan.task).ok_or_else(task_stopped)?.spec())?),
-            task_id: plan.task.to_string(),
-            shards: target,
-        });
-        self.complete_step(id, &plan.observer, WAIT_TIMEOUT, || watch.clone()).await?;
-        self.complete_step(id, &plan.observer, WAIT_TIMEOUT, || {
-            Step::Begin(self.reported_positions(&plan))
-        })
-        .await?;
-
-        // Plan again, because the leader or an owner may have changed while the observer was
-        // starting.
-        let current =
-            self.plan_drill(self.count_coordinators().await, plan.fault, &plan.task).await?;
-        if (current.term, &current.victim, &current.shards)
-            != (plan.term, &plan.victim, &plan.shards)
-        {
-            return Err(refused(
-                "cluster",
-                "the leader or an owner changed",
-                "run the drill again",
-            ));
-        }
-        drill.plan.other_shards = current.other_shards;
-        drill.stage = DrillStage::Recovering;
-        drill.report.injected_at_ms = Some(clock::wall_now().as_millis());
-        let stored = self.store(drill).await;
-        // The next leader takes the stored `Recovering` stage as proof that this process has
-        // exited. The process therefore exits whenever that stage may have committed.
-        if let (DrillVictim::Leader(..), Ok(()) | Err(ProposeError::Unknown)) =
-            (&plan.victim, &stored)
-        {
-            tracing::warn!(drill = id, "exiting abruptly for a drill");
-            std::process::exit(KILLED_EXIT_STATUS);
-        }
-        stored.map_err(|_| DrillError::NotLeader)?;
-        // Send the fault order once and accept a lost response: the victim usually cannot respond,
-        // and the order must not be repeated.
-        if let Some((victim, step)) = self.fault_step(&plan, false)? {
-            match timeout(IDLE_INTERVAL, self.send_step(id, victim, step)).await {
-                Ok(Ok(_) | Err(WorkError::ResponseLost)) | Err(_) => {}
-                Ok(Err(error)) => return Err(error.into()),
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the order that injects the fault, if a node has to execute it.
     fn fault_step<'p>(
         &self,
@@ -242,61 +335,6 @@ impl LeaderHandle {
         Ok(plan.victim.node().map(|victim| (victim, step)))
     }
 
-    async fn await_recovery(&self, drill: &mut Drill) -> Result<(), DrillError> {
-        let (takeover, recovery) = self.await_delivery(drill).await?;
-        let mut report = VictimReport::default();
-        if let Some((victim, step)) = closing_step(&drill.plan) {
-            let pb::DrillStepDone { frozen_ms, cut_connections, .. } =
-                self.complete_step(drill.id, victim, WAIT_TIMEOUT, || step.clone()).await?;
-            report = VictimReport { frozen_for: Duration::from_millis(frozen_ms), cut_connections };
-        }
-        sleep(SETTLE_INTERVAL).await;
-        let plan = &drill.plan;
-        let evidence = self.poll(plan, |view, _| fault_evidence(plan, view, report)).await?;
-        drill.check(DrillCheckKind::Fault, Ok(evidence));
-        // The victim's return must not have stopped delivery again.
-        self.await_delivery(drill).await?;
-        drill.check(DrillCheckKind::Recovery, Ok(recovery));
-        drill.report.takeover = takeover;
-        drill.stage = DrillStage::Verifying;
-        self.store(drill).await.map_err(|_| DrillError::NotLeader)
-    }
-
-    async fn await_delivery(&self, drill: &Drill) -> Result<(TakeoverTimes, String), DrillError> {
-        let mut recovery = RecoveryTracker::default();
-        self.poll(&drill.plan, |view, term| {
-            recovery.observe(drill, view, |node, id| {
-                term.report(node, id).is_some_and(|report| report.caught_up)
-            })
-        })
-        .await
-    }
-
-    async fn verify_target(&self, drill: &mut Drill) -> Result<(), DrillError> {
-        let done = self
-            .complete_step(drill.id, &drill.plan.observer, VERIFY_TIMEOUT, || {
-                Step::Verify(self.reported_positions(&drill.plan))
-            })
-            .await?;
-        drill.conclude(&done.findings.into_iter().map(decode_findings).collect::<Vec<_>>());
-        drill.finish(clock::wall_now());
-        self.store(drill).await.map_err(|_| DrillError::NotLeader)
-    }
-
-    /// Returns the latest position of each at_least_once shard: its owner's, or else its
-    /// checkpoint.
-    fn reported_positions(&self, plan: &DrillPlan) -> pb::ReportedPositions {
-        let records = self.view(|view, _| {
-            plan.shard_ids().filter_map(|id| Some((id.index, latest_record(view, &id)?))).collect()
-        });
-        pb::ReportedPositions { records: records.unwrap_or_default() }
-    }
-
-    async fn store(&self, drill: &Drill) -> Result<(), ProposeError> {
-        let kind = CommandKind::RecordDrill { drill: Arc::new(drill.clone()) };
-        self.handle.propose(RaftCommand::internal(clock::wall_now(), kind)).await.map(drop)
-    }
-
     fn view<T>(
         &self,
         inspect: impl FnOnce(LeaderView<'_>, &LeaderTerm) -> T,
@@ -313,27 +351,6 @@ impl LeaderHandle {
             now: clock::now(),
         };
         Ok(inspect(view, term))
-    }
-
-    /// Polls until `condition` succeeds. Fails with its error at the timeout, or if the task stops.
-    async fn poll<T>(
-        &self,
-        plan: &DrillPlan,
-        mut condition: impl FnMut(LeaderView<'_>, &LeaderTerm) -> Result<T, String>,
-    ) -> Result<T, DrillError> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
-            if !self.handle.state().task(&plan.task).is_some_and(Task::may_run) {
-                return Err(task_stopped());
-            }
-            match self.view(&mut condition)? {
-                Ok(value) => return Ok(value),
-                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                Err(missing) => {
-                    return Err(DrillError::Failed(format!("after {WAIT_TIMEOUT:?}, {missing}")));
-                }
-            }
-        }
     }
 
     /// Repeats a step while it is pending or the node is reconnecting.

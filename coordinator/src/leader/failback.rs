@@ -28,15 +28,20 @@ struct Logged {
     is_failing: bool,
 }
 
-impl LeaderHandle {
+/// The loop that has group offsets translated back.
+pub(crate) struct FailbackTranslator {
+    pub(crate) leader: LeaderHandle,
+}
+
+impl FailbackTranslator {
     /// Periodically translates group offsets back for each pair of opposite copy tasks, until the
     /// coordinator stops. Idle while this coordinator is not the leader.
-    pub(crate) async fn translate_offsets_back(self) {
+    pub(crate) async fn run(self) {
         let mut logged = BTreeMap::<(TaskId, TaskId), Logged>::new();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let state = self.handle.state();
-            if !self.is_leader() {
+            let state = self.leader.handle.state();
+            if !self.leader.is_leader() {
                 continue;
             }
             let orders = opposite_tasks(&state).into_iter().map(async |(forward, reverse)| {
@@ -60,7 +65,7 @@ impl LeaderHandle {
 
         if !logged.is_failing {
             let name = forward.name();
-            self.log_warning(
+            self.leader.log_warning(
                 reverse,
                 format!(
                     "cannot translate group offsets back for task {name}, and will retry: {cause}"
@@ -77,9 +82,9 @@ impl LeaderHandle {
         reverse: &Task,
         warnings: Vec<String>,
     ) -> Result<Vec<String>, WorkError> {
-        let forward = Some(self.copy_task(forward)?);
-        let reverse = Some(self.copy_task(reverse)?);
-        Ok(self.run_order(Failback { forward, reverse, warnings }).await?.warnings)
+        let forward = Some(self.leader.copy_task(forward)?);
+        let reverse = Some(self.leader.copy_task(reverse)?);
+        Ok(self.leader.run_order(Failback { forward, reverse, warnings }).await?.warnings)
     }
 }
 

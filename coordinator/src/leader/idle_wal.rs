@@ -47,16 +47,21 @@ impl LeaderTerm {
     }
 }
 
-impl LeaderHandle {
+/// The loop that has idle slots measured.
+pub(crate) struct IdleWalMonitor {
+    pub(crate) leader: LeaderHandle,
+}
+
+impl IdleWalMonitor {
     /// Measures idle slots until the coordinator stops. Idle while this coordinator is not the
     /// leader.
-    pub(crate) async fn monitor_idle_wal(self) {
+    pub(crate) async fn run(self) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if !self.is_leader() {
+            if !self.leader.is_leader() {
                 continue;
             }
-            let state = self.handle.state();
+            let state = self.leader.handle.state();
             let idle: Vec<&Task> = state
                 .tasks()
                 .filter(|task| retains_wal(&state, task) && !self.is_streaming(task))
@@ -69,7 +74,7 @@ impl LeaderHandle {
     }
 
     async fn measure_idle_wal(&self, state: &ClusterState, task: &Task) {
-        let spec = match self.resolve_spec(&state.idle_slot_spec(task)) {
+        let spec = match self.leader.resolve_spec(&state.idle_slot_spec(task)) {
             Ok(spec) => spec,
             Err(error) => return self.record_wal_error(task.id(), error.to_string()),
         };
@@ -80,7 +85,7 @@ impl LeaderHandle {
             task_id: task.id().to_string(),
             durable_lsn: checkpoints.map(|checkpoint| checkpoint.lsn.0).min().unwrap_or(0),
         };
-        match timeout(POLL_TIMEOUT, self.run_order(order)).await {
+        match timeout(POLL_TIMEOUT, self.leader.run_order(order)).await {
             Ok(Ok(measurement)) => {
                 self.record_idle_wal(task.id(), measurement.retained_bytes);
                 self.record_lost_slot(
@@ -99,19 +104,20 @@ impl LeaderHandle {
     }
 
     fn record_wal_error(&self, task: &TaskId, error: String) {
-        if let Some(term) = self.lock().as_mut() {
+        if let Some(term) = self.leader.lock().as_mut() {
             term.idle_wal_errors.insert(task.clone(), error);
         }
     }
 
     fn is_streaming(&self, task: &Task) -> bool {
-        self.lock()
+        self.leader
+            .lock()
             .as_ref()
             .is_some_and(|term| term.observed.is_streaming(task, clock::monotonic_now()))
     }
 
     fn record_idle_wal(&self, task: &TaskId, bytes: u64) {
-        if let Some(term) = self.lock().as_mut() {
+        if let Some(term) = self.leader.lock().as_mut() {
             term.idle_wal.insert(task.clone(), bytes);
             term.idle_wal_errors.remove(task);
             term.idle_wal_measured_at.insert(task.clone(), clock::monotonic_now());
@@ -121,7 +127,7 @@ impl LeaderHandle {
     /// Records a lost slot for display only. A later poll may reach another server or find the slot
     /// again.
     fn record_lost_slot(&self, task: &TaskId, fault: Option<Fault>) {
-        if let Some(term) = self.lock().as_mut() {
+        if let Some(term) = self.leader.lock().as_mut() {
             match fault {
                 Some(fault) => term.lost.insert(task.clone(), fault),
                 None => term.lost.remove(task),
@@ -130,7 +136,7 @@ impl LeaderHandle {
     }
 
     fn prune_idle_wal(&self, idle: &[&Task]) {
-        if let Some(term) = self.lock().as_mut() {
+        if let Some(term) = self.leader.lock().as_mut() {
             let is_idle = |id: &TaskId| idle.iter().any(|task| task.id() == id);
             term.idle_wal.retain(|id, _| is_idle(id));
             term.idle_wal_measured_at.retain(|id, _| is_idle(id));
@@ -144,7 +150,7 @@ impl LeaderHandle {
         tracing::error!(task = %task.name(), %fault, "the slot was dropped at walBudget.limit");
         let kind = CommandKind::SlotDropped { shard, node, fault };
         if let Err(error) =
-            self.handle.propose(RaftCommand::internal(clock::wall_now(), kind)).await
+            self.leader.handle.propose(RaftCommand::internal(clock::wall_now(), kind)).await
         {
             // The task's next start detects and reports the missing slot.
             tracing::warn!(%error, "could not record the dropped slot in the Raft log");

@@ -36,17 +36,22 @@ struct TaskMinute {
     longest_delay: Duration,
 }
 
-impl LeaderHandle {
+/// The loop that samples and stores the indicators of tasks.
+pub(crate) struct IndicatorRecorder {
+    pub(crate) leader: LeaderHandle,
+}
+
+impl IndicatorRecorder {
     /// Records indicators until the coordinator stops. Idle while this coordinator is not the
     /// leader.
-    pub(crate) async fn record_indicators(self) {
+    pub(crate) async fn run(self) {
         let mut minute = None;
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let Some(minutes) = self.sample_indicators(&mut minute) else { continue };
             let kind = CommandKind::RecordIndicators { minutes };
             if let Err(error) =
-                self.handle().propose(RaftCommand::internal(clock::wall_now(), kind)).await
+                self.leader.handle().propose(RaftCommand::internal(clock::wall_now(), kind)).await
             {
                 tracing::debug!(%error, "could not record indicators for the last minute");
             }
@@ -56,12 +61,12 @@ impl LeaderHandle {
     /// Takes a sample. Returns each task's indicators when a minute is complete.
     fn sample_indicators(&self, minute: &mut Option<Minute>) -> Option<Vec<(TaskId, Indicators)>> {
         let now = clock::now();
-        if self.quorum_term().is_none() {
+        if self.leader.quorum_term().is_none() {
             *minute = None;
             return None;
         }
-        let state = self.handle().state();
-        let term = self.lock();
+        let state = self.leader.handle().state();
+        let term = self.leader.lock();
         let term = term.as_ref()?;
         minute.take_if(|minute| minute.term != term.number);
         let running = minute.get_or_insert_with(|| Minute::start(&state, term, now));
