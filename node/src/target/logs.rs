@@ -6,7 +6,7 @@ mod samples;
 mod stored;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tidewire_delivery::hanging::BlockingTransaction;
 use tidewire_delivery::target_logs::TargetLogs;

@@ -1,5 +1,7 @@
 //! The jobs that a shard runs in rounds, beside delivering records.
 
+#![expect(missing_docs, reason = "strum generates `into_str` without a comment")]
+
 /// The name of a job, which is the cause of its problem. The comments are the text of
 /// docs/reference/problems.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]

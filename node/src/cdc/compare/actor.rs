@@ -33,6 +33,8 @@ use crate::runtime::verification::{
 };
 use crate::timing::TIMING;
 
+/// The requests that can wait for the actor, and the groups of results that can wait to be stored.
+const QUEUE_CAPACITY: usize = 64;
 /// How often a running comparison learns whether to pause, and its activity is reported.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -46,7 +48,8 @@ static JOB: PeriodicJob =
 
 /// The actor of a shard, before its first pipeline.
 pub(crate) struct ComparisonActor {
-    calls: mpsc::UnboundedReceiver<ComparisonCall>,
+    calls: mpsc::Receiver<ComparisonCall>,
+    pipelines: watch::Receiver<Option<Arc<PipelineAccess>>>,
     queue: ComparisonQueue,
     telemetry: ShardTelemetry,
 }
@@ -56,27 +59,40 @@ impl ComparisonActor {
         queue: &ComparisonQueue,
         telemetry: &ShardTelemetry,
     ) -> (Self, ShardComparisons) {
-        let (sender, calls) = mpsc::unbounded_channel();
-        let actor = Self { calls, queue: queue.clone(), telemetry: telemetry.clone() };
-        (actor, ShardComparisons { calls: sender, queue: queue.clone() })
+        let (sender, calls) = mpsc::channel(QUEUE_CAPACITY);
+        let (pipeline, pipelines) = watch::channel(None);
+        let actor = Self { calls, pipelines, queue: queue.clone(), telemetry: telemetry.clone() };
+        (actor, ShardComparisons { calls: sender, pipeline, queue: queue.clone() })
     }
 
     /// Serves requests and the schedule until it is dropped, which stops all comparisons.
     pub(crate) async fn run(self) {
-        let Self { mut calls, queue, telemetry } = self;
-        let pipeline = loop {
-            match calls.recv().await {
-                Some(ComparisonCall::Attach(pipeline)) => break watch::Sender::new(pipeline),
-                Some(ComparisonCall::Verify(_) | ComparisonCall::Repair(..)) => {}
-                None => return,
+        let Self { mut calls, mut pipelines, queue, telemetry } = self;
+        let first = loop {
+            if let Some(pipeline) = pipelines.borrow_and_update().clone() {
+                break pipeline;
+            }
+            // A request that precedes the first pipeline is dropped.
+            tokio::select! {
+                biased;
+                Ok(()) = pipelines.changed() => {}
+                Some(call) = calls.recv() => drop(call),
+                else => return,
             }
         };
 
+        let pipeline = watch::Sender::new(first);
         let driver = ComparisonDriver { pipeline, queue, running: RefCell::default() };
         let serve = async {
             let mut served = FuturesUnordered::new();
             loop {
                 tokio::select! {
+                    biased;
+                    Ok(()) = pipelines.changed() => {
+                        if let Some(pipeline) = pipelines.borrow_and_update().clone() {
+                            driver.pipeline.send_replace(pipeline);
+                        }
+                    }
                     Some(call) = calls.recv() => served.push(driver.serve(call)),
                     Some(()) = served.next() => {}
                     else => return,
@@ -120,7 +136,6 @@ impl ComparisonDriver {
 
     async fn serve(&self, call: ComparisonCall) {
         match call {
-            ComparisonCall::Attach(pipeline) => drop(self.pipeline.send_replace(pipeline)),
             ComparisonCall::Verify(order) => self.verify(order).await,
             ComparisonCall::Repair(request, mut reply) => tokio::select! {
                 result = self.repair(request) => drop(reply.send(result)),
@@ -258,7 +273,7 @@ impl ComparisonDriver {
                     .await;
             }
 
-            let (sender, mut groups) = mpsc::unbounded_channel();
+            let (sender, mut groups) = mpsc::channel(QUEUE_CAPACITY);
             let thread = self.spawn(comparison, input, sender)?;
             let mut results = Vec::new();
             while let Some(mut group) = groups.recv().await {
@@ -282,7 +297,7 @@ impl ComparisonDriver {
         &self,
         comparison: &mut AdmittedComparison,
         input: ComparisonInput,
-        groups: mpsc::UnboundedSender<Vec<TableResult>>,
+        groups: mpsc::Sender<Vec<TableResult>>,
     ) -> Result<oneshot::Receiver<Result<(), Fault>>, Fault> {
         let verification = comparison.verification.clone();
         self.running.borrow_mut().push(verification.clone());

@@ -8,7 +8,7 @@ use tidewire_kafka::KafkaSettings;
 use tidewire_postgres::SourceConnector;
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_shared::{Fault, TableOid};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::KeyFile;
 use crate::cdc::snapshot::{Backfills, TableStatus, TrackerLink};
@@ -18,8 +18,6 @@ use crate::runtime::verification::{ComparisonClass, ComparisonQueue, ended};
 pub(super) type RepairResult = Result<TableOutcomes<KeyFile>, Fault>;
 
 pub(super) enum ComparisonCall {
-    /// A new pipeline has started.
-    Attach(Arc<PipelineAccess>),
     Verify(VerifyOrder),
     /// The comparison of a repair or a check, which stops once nobody waits for its result.
     Repair(ComparisonRequest, oneshot::Sender<RepairResult>),
@@ -69,11 +67,12 @@ impl From<VerifyStart> for VerifyOptions {
     }
 }
 
-/// The address of a shard's comparison actor. Once the shard has stopped, a request is dropped,
+/// The address of a shard's comparison actor. A request that the actor cannot take is dropped,
 /// which closes the channel for its result.
 #[derive(Clone)]
 pub(crate) struct ShardComparisons {
-    pub(super) calls: mpsc::UnboundedSender<ComparisonCall>,
+    pub(super) calls: mpsc::Sender<ComparisonCall>,
+    pub(super) pipeline: watch::Sender<Option<Arc<PipelineAccess>>>,
     pub(super) queue: ComparisonQueue,
 }
 
@@ -81,7 +80,7 @@ impl ShardComparisons {
     /// Lets the comparisons use the pipeline of `backfills` from now on.
     pub(in crate::cdc) fn attach(&self, backfills: &Backfills, link: &TrackerLink) {
         let Backfills { context, owner, source, target, other_tasks, status, .. } = backfills;
-        drop(self.calls.send(ComparisonCall::Attach(Arc::new(PipelineAccess {
+        self.pipeline.send_replace(Some(Arc::new(PipelineAccess {
             context: context.clone(),
             owner: owner.clone(),
             source: source.clone(),
@@ -89,11 +88,11 @@ impl ShardComparisons {
             other_tasks: other_tasks.clone(),
             status: status.clone(),
             link: link.clone(),
-        }))));
+        })));
     }
 
     pub(crate) fn verify(&self, order: VerifyOrder) {
-        drop(self.calls.send(ComparisonCall::Verify(order)));
+        drop(self.calls.try_send(ComparisonCall::Verify(order)));
     }
 
     /// Whether the comparison of a repair or a check could start without waiting for another task.
@@ -105,7 +104,7 @@ impl ShardComparisons {
         let (reply, result) = oneshot::channel();
         let tables = request.tables.keys().copied().collect();
         let mode = request.mode;
-        drop(self.calls.send(ComparisonCall::Repair(request, reply)));
+        drop(self.calls.try_send(ComparisonCall::Repair(request, reply)));
         RepairComparison { tables, mode, result }
     }
 }

@@ -106,7 +106,7 @@ impl TableVerification<'_> {
     pub(super) async fn run(
         verification: &VerificationState,
         input: &ComparisonInput,
-        results: &mpsc::UnboundedSender<Vec<TableResult>>,
+        results: &mpsc::Sender<Vec<TableResult>>,
     ) -> Result<(), Fault> {
         let mode = input.request.mode;
         let mut target = TargetCluster::new(&input.pipeline.target)?;
@@ -127,19 +127,19 @@ impl TableVerification<'_> {
             keys: RefCell::default(),
         };
 
-        let send = |group: Vec<TableResult>| {
+        let send = async |group: Vec<TableResult>| {
             for TableResult { table, .. } in group.iter().filter(|_| input.options.is_some()) {
                 verification.report(table.report(&input.task.name));
             }
-            results.send(group).map_err(|_| abandoned())
+            results.send(group).await.map_err(|_| abandoned())
         };
-        run.compare_all(&send).await.map_err(explain_denial)
+        run.compare_all(send).await.map_err(explain_denial)
     }
 
     /// Only a scheduled comparison samples a topic that is too large, and continues after an error.
     async fn compare_all(
         &mut self,
-        send: &dyn Fn(Vec<TableResult>) -> Result<(), Fault>,
+        send: impl AsyncFn(Vec<TableResult>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let is_scheduled = self.mode == ComparisonMode::Scheduled;
         let mut topics = Box::pin(self.select()).await?;
@@ -159,19 +159,21 @@ impl TableVerification<'_> {
             self.verification.check()?;
 
             match result {
-                _ if !is_scheduled => send(result?)?,
+                _ if !is_scheduled => send(result?).await?,
                 // One topic must not keep the others from being compared.
                 _ if group.len() > 1 && (is_too_large || result.is_err()) => {
                     groups.extend(group.into_iter().map(|topic| [topic].into()));
                 }
                 _ if is_too_large => large.extend(group),
-                Ok(results) => send(results)?,
-                Err(fault) => send(TableResult::of_failure(group.into_values().flatten(), &fault))?,
+                Ok(results) => send(results).await?,
+                Err(fault) => {
+                    send(TableResult::of_failure(group.into_values().flatten(), &fault)).await?
+                }
             }
         }
 
         for (topic, tables) in large {
-            send(Box::pin(self.sample(&topic, tables)).await?)?;
+            send(Box::pin(self.sample(&topic, tables)).await?).await?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use super::TruncatedTable;
 use crate::decode::ChangeDecoder;
 use crate::decode::StreamType;
 use crate::snapshot::OrderRequest;
+#[cfg(doc)]
 use crate::stream::tracker::TableTracker;
 
 /// The outcome of one call to [`ChangeDecoder::feed`].
