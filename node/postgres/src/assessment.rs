@@ -1,5 +1,5 @@
-//! Reads the facts from which [`Assessor`](tidewire_cdc::precheck::assess::Assessor) finds a table's
-//! problems.
+//! Reads the facts from which [`Assessor`](tidewire_cdc::precheck::assess::Assessor) finds a
+//! table's problems.
 
 use std::collections::{BTreeMap, BTreeSet};
 

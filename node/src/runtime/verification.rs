@@ -82,7 +82,7 @@ impl ComparisonQueue {
         Arc::clone(&self.threads[class as usize]).acquire_owned().await.map_err(internal)
     }
 
-    /// Takes a thread for a comparison that the leader polls under this `id`. Fails if none is free.
+    /// Takes a thread for a comparison that the leader polls under `id`. Fails if none is free.
     pub(crate) fn admit(
         &self,
         class: ComparisonClass,

@@ -69,8 +69,8 @@ impl LogPoller {
         Self { telemetry: telemetry.clone(), reporter, has_schedule, polled_at: None }
     }
 
-    /// Raises the signals and reports the problems that the `partitions` show, if a poll is due. The
-    /// partitions of one topic must be adjacent.
+    /// Raises the signals and reports the problems that the `partitions` show, if a poll is due.
+    /// The partitions of one topic must be adjacent.
     pub(crate) fn poll(&mut self, target: &KafkaAdmin, partitions: &[(&str, u32)]) {
         let mut interval = TIMING.target_log_poll;
         if self.has_schedule && self.telemetry.target_logs.lock().has_gaps() {

@@ -10,15 +10,15 @@ use tidewire_kafka::{KafkaSettings, TransactionalClient};
 use tidewire_shared::documents::spec::DataPath;
 
 /// A producer between two transactions, whose owner the coordinators have confirmed.
-pub(super) struct IdleProducer {
-    pub(super) producer: Box<dyn TransactionalClient>,
-    pub(super) origin: ProducerOrigin,
+pub(crate) struct IdleProducer {
+    pub(crate) producer: Box<dyn TransactionalClient>,
+    pub(crate) origin: ProducerOrigin,
 }
 
 /// What a producer was created with.
-pub(super) struct ProducerOrigin {
-    pub(super) settings: KafkaSettings,
-    pub(super) path: DataPath,
+pub(crate) struct ProducerOrigin {
+    pub(crate) settings: KafkaSettings,
+    pub(crate) path: DataPath,
 }
 
 /// A shared handle to the producer that a shard's last attempt has left, if any.
@@ -28,14 +28,14 @@ pub(crate) struct SpareProducer(Arc<Mutex<Option<IdleProducer>>>);
 impl SpareProducer {
     /// Keeps a producer that has no open transaction, unless its last transaction did not end
     /// cleanly.
-    pub(super) fn put(&self, producer: Box<dyn TransactionalClient>, origin: ProducerOrigin) {
+    pub(crate) fn put(&self, producer: Box<dyn TransactionalClient>, origin: ProducerOrigin) {
         if !producer.is_unusable() {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some(IdleProducer { producer, origin });
         }
     }
 
-    pub(super) fn take(&self) -> Option<IdleProducer> {
+    pub(crate) fn take(&self) -> Option<IdleProducer> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }

@@ -592,8 +592,8 @@ impl Keyless {
     }
 
     /// Adds the missing and the surplus copies of the row to `tally`. Snapshots and replays repeat
-    /// rows, so a surplus by itself proves a difference only for a row that is absent from the source
-    /// and was never deleted.
+    /// rows, so a surplus by itself proves a difference only for a row that is absent from the
+    /// source and was never deleted.
     fn count(&self, tally: &mut TableTally) {
         let missing = self.source.saturating_sub(self.before_window + self.inserted_in_window);
         let copies = self.before_window.max(self.is_under_former_key.into());

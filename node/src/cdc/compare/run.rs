@@ -128,8 +128,10 @@ impl TableVerification<'_> {
         };
 
         let send = async |group: Vec<TableResult>| {
-            for TableResult { table, .. } in group.iter().filter(|_| input.options.is_some()) {
-                verification.report(table.report(&input.task.name));
+            if input.options.is_some() {
+                for TableResult { table, .. } in &group {
+                    verification.report(table.report(&input.task.name));
+                }
             }
             results.send(group).await.map_err(|_| abandoned())
         };
