@@ -155,9 +155,7 @@ impl CopyComparer {
             }
             all.extend(report.partitions.iter().map(|partition| partition.topic.clone()));
             for (topic, at_ms) in &report.suspected_topics {
-                let signaled_at = WallTime::from_millis(at_ms.cast_signed());
-                let compared_at = state.verdicts(task.id()).and_then(|all| all.compared_at(topic));
-                schedule.note_signal(topic, &id, signaled_at, compared_at);
+                schedule.note_signal(topic, &id, WallTime::from_millis(at_ms.cast_signed()));
             }
         }
         Some(ReportedTopics { comparable: &all - &idle, all })

@@ -336,15 +336,17 @@ impl ConsumerGroup {
     }
 
     /// Returns a partition in which the group goes on reading the source, although its consumers
-    /// have committed on the target, so that its offset there is stale. A group that has moved has
-    /// no members on the source, and gets past the records that it has read there.
+    /// have committed on the target, so that its offset there is stale. A group that has moved
+    /// gets past the records that it has read on the source.
     #[must_use]
     pub fn stale_partition(&self) -> Option<&PartitionKey> {
         let mut moved = self.partitions.iter().filter(|(_, offsets)| offsets.has_moved());
         let stale = moved.find(|(_, offsets)| {
-            let Some(translation) = offsets.translation else { return false };
-            self.on_source == GroupMembership::Active
-                || offsets.target.as_ref().is_some_and(|commit| commit.offset < translation.offset)
+            let written = offsets.history.written.map(|written| written.source_offset);
+            let has_advanced = offsets.source.as_ref().map(|commit| commit.offset) > written;
+            // The translated offset can be beyond a marker, which a consumer need not commit.
+            let read_end = offsets.translation.map(|at| at.offset.min(at.next_copy));
+            has_advanced && offsets.target.as_ref().map(|commit| commit.offset) < read_end
         });
         stale.map(|(at, _)| at)
     }

@@ -177,14 +177,14 @@ pub fn foreign_ranges(map: &OffsetMap) -> Vec<Range<i64>> {
     spans.map(MapSpan::target).collect()
 }
 
-/// Returns the target offsets that hold copies, if a comparison that begins at the target offset
-/// `start` finds no source record copied twice. Aborted transactions count as foreign too, and a
-/// thinned map no longer says where in a span those are, so such spans are included.
+/// Returns the target offsets that hold nothing but copies, if a comparison that begins at the
+/// target offset `start` finds no source record copied twice.
 #[must_use]
 pub fn copied_ranges(map: &OffsetMap, start: i64) -> Vec<Range<i64>> {
     let points = map.last_pass();
     if points.first().is_none_or(|first| first.pass > 0 && start < first.target) {
         return Vec::new();
     }
-    MapSpan::all(points).filter(|span| span.copied() > 0).map(MapSpan::target).collect()
+    let spans = MapSpan::all(points).filter(|span| span.copied() > 0 && span.foreign() == 0);
+    spans.map(MapSpan::target).collect()
 }

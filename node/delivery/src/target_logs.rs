@@ -113,9 +113,12 @@ impl TargetLogs {
         }
     }
 
-    /// Adopts a result of [`Self::stored`], unless this owner already watches the topic.
+    /// Adopts a result of [`Self::stored`], unless this owner already watches the topic. No
+    /// transaction is open, so records that are still expected will never be acknowledged.
     pub fn restore(&mut self, name: &str, id: TopicId, stored: StoredLog) {
-        if self.topics.contains_key(name) {
+        if let Some(topic) = self.topics.get_mut(name) {
+            topic.partitions.values_mut().for_each(|log| log.expect(0));
+            self.changed.insert(name.to_owned());
             return;
         }
         let StoredLog { ends, retained, signals, signaled_at } = stored;

@@ -299,7 +299,9 @@ impl PostgresWriter {
                 logs.acknowledge(topic, partition, offsets);
             }
         }
-        logs.end_transaction();
+        if matches!(sink, Sink::Fenced(_)) {
+            logs.end_transaction();
+        }
     }
 
     fn log_dead_letters(&mut self) {

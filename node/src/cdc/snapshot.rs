@@ -72,12 +72,19 @@ impl TrackerLink {
         forward(&self.events, DecodeInput::Tracker(event)).await;
     }
 
-    /// Sends `events` without waiting for the decode stage, which may be busy for a long time.
+    /// Sends `event`, and waits until the view reflects it.
+    pub(super) async fn apply(&self, event: TrackerMessage) {
+        self.send(event).await;
+        // The stage accepts its next input only when it has processed this one.
+        forward(&self.events, DecodeInput::Tick).await;
+    }
+
+    /// Applies `events` without waiting for the decode stage, which may be busy for a long time.
     pub(super) fn send_in_background(&self, events: Vec<TrackerMessage>) -> AbortOnDropHandle<()> {
         let link = self.clone();
         AbortOnDropHandle::new(actix_rt::spawn(async move {
             for event in events {
-                link.send(event).await;
+                link.apply(event).await;
             }
         }))
     }

@@ -65,6 +65,7 @@ pub(super) fn early_deletions<'m>(
     for partition in trimmed {
         let retention = retentions[&partition.mapped.target_topic];
         if !retention.time.is_zero()
+            && retention.bytes.is_none_or(|limit| partition.mapped_bytes() < limit)
             && let Some(first) = partition.first_young_record(source, retention)?
             && !partition.may_have_reached(target, retention.bytes)?
         {
@@ -86,6 +87,13 @@ impl TrimmedPartition<'_> {
         deleted_copies(&self.mapped.map, first, self.start)
     }
 
+    /// Returns the size of the copies that the target still has at least, without reading them.
+    fn mapped_bytes(&self) -> u64 {
+        let points = &self.mapped.map.points;
+        let first = points.iter().find(|point| point.target >= self.start);
+        first.zip(points.last()).map_or(0, |(first, last)| last.bytes.saturating_sub(first.bytes))
+    }
+
     /// Returns the offset of the first source record whose copy is gone, although it is too young
     /// for `retention`. A lookup by time only says where to begin, because it also finds
     /// transaction markers and aborted records.
@@ -96,8 +104,15 @@ impl TrimmedPartition<'_> {
     ) -> Result<Option<i64>, Fault> {
         let (topic, number) = self.at;
         let since_ms = retention.oldest_retained(wall_now()).as_millis();
-        let found = source.offsets_for_times(&[(topic, *number, since_ms)], REQUEST_TIMEOUT)?.pop();
-        let Some(found) = found.transpose()?.flatten() else { return Ok(None) };
+        // A lookup by time skips the records without a timestamp.
+        let found = if since_ms <= 0 {
+            source.all_offsets(&[(topic, *number)], OffsetSpec::Earliest)?.pop()
+        } else {
+            let mut found =
+                source.offsets_for_times(&[(topic, *number, since_ms)], REQUEST_TIMEOUT)?;
+            found.pop().transpose()?.flatten()
+        };
+        let Some(found) = found else { return Ok(None) };
         let first_copied = self.mapped.map.last_pass().first().map_or(0, |point| point.source);
         let found = found.max(first_copied);
         if self.deleted_from(found) == 0 {

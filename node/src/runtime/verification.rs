@@ -64,6 +64,12 @@ struct State {
     is_paused: bool,
 }
 
+impl State {
+    fn has_lost_its_leader(&self) -> bool {
+        self.polled_at.is_some_and(|at| at.elapsed() >= POLL_TIMEOUT)
+    }
+}
+
 impl Default for ComparisonQueue {
     fn default() -> Self {
         let threads = [2, 1, 1, 1].map(|count| Arc::new(Semaphore::new(count)));
@@ -94,7 +100,7 @@ impl ComparisonQueue {
         lock(&verification.0).polled_at = Some(Instant::now());
 
         let mut polled = lock(&self.polled);
-        polled.retain(|_, other| !other.is_abandoned());
+        polled.retain(|_, other| !lock(&other.0).has_lost_its_leader());
         polled.insert(id, verification.clone());
         Ok((permit, verification))
     }
@@ -164,7 +170,7 @@ impl VerificationState {
     /// Whether the comparison was cancelled or is no longer polled.
     pub(crate) fn is_abandoned(&self) -> bool {
         let state = lock(&self.0);
-        state.is_cancelled || state.polled_at.is_some_and(|at| at.elapsed() >= POLL_TIMEOUT)
+        state.is_cancelled || state.has_lost_its_leader()
     }
 
     /// Notes that the thread does not hang, and fails if the comparison is abandoned.
@@ -272,4 +278,19 @@ pub(crate) fn ended() -> Fault {
 
 pub(crate) fn internal(error: impl std::fmt::Display) -> Fault {
     Fault::new(FaultKind::Internal, "verification", error).remedy("see the node's log")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn result_waits_for_the_leader_although_another_comparison_begins() {
+        let queue = ComparisonQueue::default();
+        let (_permit, first) = queue.admit(ComparisonClass::Requested, 1).unwrap();
+        first.finish(Ok(()));
+        first.cancel();
+        let _second = queue.admit(ComparisonClass::Requested, 2).unwrap();
+        assert!(queue.poll(&Verify { id: 1, ..Verify::default() }).unwrap().done);
+    }
 }

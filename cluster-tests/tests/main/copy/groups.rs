@@ -128,6 +128,7 @@ fn group_that_has_committed_on_the_target_and_goes_on_reading_the_source_is_a_pr
     assert_mentions(&problem.to_string(), &["consumer group app-tried", "--delete-offsets"]);
 
     // The consumers have moved once they are past what they had read on the source.
+    task.source.commit("app-tried", "orders", 20, "");
     task.target.commit("app-tried", "dr.orders", 20, "");
     task.wait_for(|status| status["problemCount"] == 0);
 }

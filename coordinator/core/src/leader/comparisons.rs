@@ -32,22 +32,13 @@ struct LastAttempt {
 }
 
 impl ComparisonSchedule {
-    /// Notes when a shard last had a signal for a topic, which was last compared at `compared_at`.
+    /// Notes when a shard last had a signal for a topic.
     ///
-    /// Every report repeats the time, also under a new owner or leader. A signal that this leader
-    /// sees for the first time therefore counts unless a comparison has ended well after it.
-    pub fn note_signal(
-        &mut self,
-        topic: &str,
-        shard: &ShardId,
-        signaled_at: WallTime,
-        compared_at: Option<WallTime>,
-    ) {
-        let is_new = match self.signals.insert((topic.to_owned(), shard.clone()), signaled_at) {
-            Some(earlier) => earlier != signaled_at,
-            None => compared_at.is_none_or(|at| at.since(signaled_at) < RECENT_COMPARISON_AGE),
-        };
-        if is_new {
+    /// Every report repeats the time, also under a new owner. A new leader cannot know whether a
+    /// comparison has begun after the signal, so it compares the topic once more.
+    pub fn note_signal(&mut self, topic: &str, shard: &ShardId, signaled_at: WallTime) {
+        let earlier = self.signals.insert((topic.to_owned(), shard.clone()), signaled_at);
+        if earlier != Some(signaled_at) {
             self.suspected.insert(topic.to_owned());
         }
     }
@@ -158,28 +149,26 @@ mod tests {
         assert_eq!(due(&schedule, 1_100), ["b", "a"]);
 
         for minutes in [200, 300] {
-            schedule.note_signal("a", &shard(), at(minutes), Some(at(100)));
+            schedule.note_signal("a", &shard(), at(minutes));
             assert_eq!(due(&schedule, minutes), ["a"]);
             schedule.succeed("a", at(minutes));
-            schedule.note_signal("a", &shard(), at(minutes), Some(at(minutes)));
+            schedule.note_signal("a", &shard(), at(minutes));
             assert_eq!(due(&schedule, minutes), ["b"]);
         }
     }
 
     #[test]
-    fn new_leader_repeats_only_a_signal_that_a_comparison_may_have_missed() {
-        for (minutes, expected) in [(99, "a"), (80, "b")] {
-            let mut schedule = ComparisonSchedule::default();
-            schedule.note_signal("a", &shard(), at(minutes), Some(at(100)));
-            assert_eq!(due(&schedule, 200), [expected]);
-        }
+    fn new_leader_repeats_a_signal_whatever_the_clock_of_its_node_says() {
+        let mut schedule = ComparisonSchedule::default();
+        schedule.note_signal("a", &shard(), at(1));
+        assert_eq!(due(&schedule, 200), ["a"]);
     }
 
     #[test]
     fn lasting_signal_waits_five_minutes_at_most() {
         let mut schedule = ComparisonSchedule::default();
         let compared = (200..220).filter(|minutes| {
-            schedule.note_signal("a", &shard(), at(*minutes), None);
+            schedule.note_signal("a", &shard(), at(*minutes));
             let is_due = due(&schedule, *minutes) == ["a"];
             if is_due {
                 schedule.succeed("a", at(*minutes));

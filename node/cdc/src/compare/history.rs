@@ -32,6 +32,12 @@ impl TableHistory {
             ..Self::default()
         }
     }
+
+    /// Replaces the facts that [`Self::of`] returns.
+    pub fn renew(&mut self, tables: &TablePositions, table: TableOid) {
+        let Self { changelog, has_predecessor, .. } = std::mem::take(self);
+        *self = Self { changelog, has_predecessor, ..Self::of(tables, table) };
+    }
 }
 
 /// What a comparison must know about a table that has a changelog.

@@ -229,19 +229,27 @@ impl TableStates {
     /// Applies `event` to the state of `table`, and invalidates the comparisons that the event
     /// interrupts.
     pub fn apply(&mut self, table: TableOid, event: TableEvent<'_>) {
-        let interrupts = matches!(
+        let is_truncate =
+            matches!(event, TableEvent::Truncated { .. } | TableEvent::TruncatePassed(Some(_)));
+        let outdates = matches!(
             event,
             TableEvent::Unpublished
                 | TableEvent::Rewound
                 | TableEvent::Reconfigured
-                | TableEvent::Truncated { .. }
-                | TableEvent::TruncatePassed(_)
+                | TableEvent::TruncatePassed(None)
         );
+        let replaces_rows = is_truncate || matches!(event, TableEvent::ScanBegun(_));
         self.transition(table, event);
 
         // A snapshot or a repair changes the topic, which outdates a running comparison.
-        if interrupts || self.awaits_rows(table) {
+        if outdates || self.awaits_rows(table) {
             self.outdate_comparisons(table);
+        } else if is_truncate {
+            self.interrupt_comparisons(table);
+        }
+        // A difference that has no warning yet must be found again before it gets one.
+        if replaces_rows && self.differs(table) && !self.may_differ(table) {
+            self.outdate_verdict(table, "not compared since its rows were replaced");
         }
     }
 

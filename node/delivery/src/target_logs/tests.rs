@@ -68,6 +68,17 @@ fn next_owner_knows_the_ends_and_the_signals_that_were_not_confirmed() {
 }
 
 #[test]
+fn records_that_a_failed_pipeline_has_sent_are_not_expected_of_the_log() {
+    let mut logs = written_up_to(100);
+    logs.expect(TOPIC, 0, 50);
+    logs.restore(TOPIC, ID, StoredLog::default());
+
+    let mut logs = next_owner(&logs);
+    logs.acknowledge(TOPIC, 0, 101..151);
+    assert_eq!(take_signals(&mut logs), []);
+}
+
+#[test]
 fn signal_that_recurs_outlasts_the_confirmation_of_the_earlier_one() {
     let mut logs = written_up_to(100);
     poll(&mut logs, &[50, 50]);

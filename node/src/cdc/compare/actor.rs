@@ -17,7 +17,7 @@ use tidewire_cdc::tables::table_state::{Comparer, TableEvent, TableFinding, Verd
 use tidewire_postgres::snapshot::estimate_rows;
 use tidewire_shared::status::job::JobName;
 use tidewire_shared::status::verdict::ComparisonIntervals;
-use tidewire_shared::{Fault, FaultKind, TableOid, TablePositions};
+use tidewire_shared::{Fault, FaultKind, TableOid};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::sleep;
 
@@ -204,6 +204,7 @@ impl ComparisonDriver {
         let view = self.pipeline().link.view();
         let plan = ComparisonPlan { tables: &view.in_force.set.tables, intervals };
         let request = plan.request(&view.tables, &due, &rows);
+        let tables: Vec<_> = request.tables.keys().copied().collect();
         let pause = plan.pause();
         drop(view);
 
@@ -214,7 +215,7 @@ impl ComparisonDriver {
             && fault.kind != FaultKind::Coordination
         {
             let finding = TableFinding::Failed(VerdictDoubt::new(fault.to_string(), fault.remedy));
-            let findings = due.concat().into_iter().map(|table| (table, finding.clone()));
+            let findings = tables.into_iter().map(|table| (table, finding.clone()));
             self.record(Comparer::Schedule, findings.collect()).await;
         }
         self.pipeline().status.set_compared(BTreeSet::new());
@@ -255,7 +256,7 @@ impl ComparisonDriver {
     async fn compare(
         &self,
         comparison: &mut AdmittedComparison,
-        request: ComparisonRequest,
+        mut request: ComparisonRequest,
         options: Option<VerifyOptions>,
         comparer: Option<Comparer>,
     ) -> Result<Vec<TableResult>, Fault> {
@@ -264,14 +265,21 @@ impl ComparisonDriver {
         let watched = self.watch(&verification, request.mode, &tables);
 
         let compared = async {
+            if let Some(comparer) = comparer {
+                verification.progress("waiting for the task to commit".to_owned())?;
+                let begun = TableEvent::ComparisonBegun(comparer, wall_now());
+                self.commit(comparer, tables.iter().map(|table| (*table, begun.clone())).collect())
+                    .await;
+                // Whatever changes a history from now on also interrupts the comparison.
+                let state = self.pipeline().link.view().tables;
+                request
+                    .tables
+                    .iter_mut()
+                    .for_each(|(oid, table)| table.history.renew(&state, *oid));
+            }
             let pipeline = self.pipeline();
             let known_topics = pipeline.other_tasks.topics().await?;
             let input = ComparisonInput::new(pipeline, request, options, known_topics.clone())?;
-            if let Some(comparer) = comparer {
-                let begun = TableEvent::ComparisonBegun(comparer, wall_now());
-                self.commit(tables.iter().map(|table| (*table, begun.clone())).collect(), |_| true)
-                    .await;
-            }
 
             let (sender, mut groups) = mpsc::channel(QUEUE_CAPACITY);
             let thread = self.spawn(comparison, input, sender)?;
@@ -374,29 +382,27 @@ impl ComparisonDriver {
 
     /// Makes `findings` the verdicts of their tables, and waits until that is durable.
     async fn record(&self, comparer: Comparer, findings: Vec<(TableOid, TableFinding)>) {
-        let tables: Vec<_> = findings.iter().map(|(table, _)| *table).collect();
         let events = findings.into_iter().map(|(table, finding)| {
             (table, TableEvent::ComparisonEnded(comparer, wall_now(), finding))
         });
-        let has_ended = |durable: &TablePositions| {
-            tables.iter().all(|table| !comparer.is_stored(durable, *table))
-        };
-        self.commit(events.collect(), has_ended).await;
+        self.commit(comparer, events.collect()).await;
     }
 
-    /// Sends `events` to the pipeline, and to each of its successors, until `is_done` accepts the
-    /// durable state of the tables.
-    async fn commit(
-        &self,
-        events: Vec<(TableOid, TableEvent<'static>)>,
-        is_done: impl Fn(&TablePositions) -> bool,
-    ) {
+    /// Sends the `events` of a `comparer` to the pipeline, and to each of its successors, until
+    /// their effect is durable.
+    async fn commit(&self, comparer: Comparer, events: Vec<(TableOid, TableEvent<'static>)>) {
+        let is_durable = |pipeline: &PipelineAccess| {
+            let [current, durable] = [pipeline.link.view().tables, pipeline.status.durable()];
+            events.iter().all(|(table, _)| {
+                comparer.is_stored(&current, *table) == comparer.is_stored(&durable, *table)
+            })
+        };
         let mut pipelines = self.pipeline.subscribe();
         loop {
             let pipeline = Arc::clone(&pipelines.borrow_and_update());
             let committed = async {
-                pipeline.link.send(TrackerMessage::Tables(events.clone())).await;
-                while !is_done(&pipeline.status.durable()) {
+                pipeline.link.apply(TrackerMessage::Tables(events.clone())).await;
+                while !is_durable(&pipeline) {
                     sleep(COMMIT_POLL_INTERVAL).await;
                 }
             };

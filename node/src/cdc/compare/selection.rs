@@ -51,7 +51,9 @@ impl TableVerification<'_> {
             let mut table = self.table(name, rule, &output_names[&rule.topic], oid);
             table.history = requested.map(|table| table.history.clone()).unwrap_or_default();
             // Without transactions, each restart can repeat rows.
-            if self.task.delivery != Delivery::ExactlyOnce { table.history.repeated_rows = None; }
+            if self.task.delivery != Delivery::ExactlyOnce {
+                table.history.repeated_rows = None;
+            }
             by_topic.entry(table.topic.clone()).or_default().push(table);
         }
         Ok(by_topic)

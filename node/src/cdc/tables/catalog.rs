@@ -1,6 +1,6 @@
 //! Compares the task's catalog with the source, and sends the differences to the decode stage.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use tidewire_cdc::catalog::{CatalogObservation, ObservedTable, ReviewedRestrictions};
@@ -47,9 +47,9 @@ pub(super) struct CatalogMonitor {
     /// decode stage applies that observation.
     fence: Lsn,
     /// The signals of the target's logs that this pipeline has passed to the decode stage, and the
-    /// fence of the latest one.
+    /// tables that they concern.
     signals: PendingSignals,
-    signals_fence: Lsn,
+    signaled_tables: BTreeSet<TableOid>,
     /// The tables that have another signal, which the next observation passes on.
     suspected: Vec<TableOid>,
 }
@@ -102,7 +102,7 @@ impl CatalogMonitor {
             sending: None,
             fence: Lsn::ZERO,
             signals: PendingSignals::new(),
-            signals_fence: Lsn::ZERO,
+            signaled_tables: BTreeSet::new(),
             suspected: Vec::new(),
         }
     }
@@ -146,9 +146,9 @@ impl CatalogMonitor {
         without_ddl: Option<Visibility>,
     ) -> Result<(), Fault> {
         self.report_locks(sql).await?;
+        let is_sending = self.sending.as_ref().is_some_and(|task| !task.is_finished());
         let view = self.link.view();
-        let has_earlier_observation =
-            view.has_observation || self.sending.as_ref().is_some_and(|task| !task.is_finished());
+        let has_earlier_observation = is_sending || view.has_observation;
         let mut waits_for_fence = has_earlier_observation;
         if !has_earlier_observation {
             let mut observation = self.observe(sql, &view, without_ddl).await?;
@@ -172,12 +172,15 @@ impl CatalogMonitor {
         Ok(())
     }
 
-    /// Adds the tables whose topics have new signals. A signal is confirmed only once its fence is
-    /// durable, so that the next pipeline repeats one whose effect this one could not commit.
+    /// Adds the tables whose topics have new signals. A signal is confirmed only once its effect
+    /// is durable, so that the next pipeline repeats one that this one could not commit. `view` must
+    /// reflect all earlier observations.
     fn add_signals(&mut self, observation: &mut CatalogObservation, view: &TrackerView) {
-        let SourceMonitor { context, feedback, .. } = &*self.monitor;
+        let SourceMonitor { context, tables, .. } = &*self.monitor;
+        let durable = tables.durable();
+        self.signaled_tables.retain(|oid| durable.catalog.get(oid) != view.tables.catalog.get(oid));
         let mut logs = context.telemetry.target_logs.lock();
-        if feedback.flushed() >= self.signals_fence {
+        if self.signaled_tables.is_empty() {
             logs.confirm_signals(std::mem::take(&mut self.signals));
         }
         let mut new = logs.pending_signals().clone();
@@ -187,7 +190,6 @@ impl CatalogMonitor {
         observation.suspected.extend(self.suspected.drain(..).map(|table| (table, false)));
         let mut by_topic = BTreeMap::<_, Vec<_>>::new();
         for (topic, signal) in new.into_keys() {
-            self.signals_fence = observation.fence;
             tracing::info!(topic, ?signal, "a target topic has a signal");
             if signal == LogSignal::Truncated {
                 context.telemetry.log.notice(format!(
@@ -201,6 +203,7 @@ impl CatalogMonitor {
         let tables = view.in_force.set.tables.iter();
         for table in tables.filter(|table| view.tables.catalog.contains_key(&table.oid)) {
             let Some(signals) = by_topic.get(&table.topic) else { continue };
+            self.signaled_tables.insert(table.oid);
             observation.suspected.insert(table.oid, signals.contains(&LogSignal::DeletedRecords));
             if signals.contains(&LogSignal::Truncated) {
                 observation.lost_records.push(table.oid);

@@ -355,7 +355,7 @@ impl GroupOffsets {
         if group.on_target == GroupMembership::Active {
             let object = format!("{} group {}", group.kind(), group.name);
             let fault = Fault::new(FaultKind::TargetState, object, "is in use by active consumers on the target")
-                .remedy("no action is needed if the consumers have moved to the target; otherwise stop them, or leave the group out of syncGroups");
+                .remedy("stop its consumers on the target, or leave the group out of syncGroups; if they have moved there, wait until they have committed");
             group.fault = has_outdated_offset.then_some(fault);
             changes = Vec::new();
         }

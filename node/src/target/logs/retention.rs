@@ -14,6 +14,8 @@ use super::{LogSize, PolledLog, SharedTargetLogs};
 use crate::clock::ClockReading;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// A log is assumed to be at most this many times as large as its estimate.
+const ESTIMATE_MARGIN: u64 = 8;
 
 /// A topic whose lookup is in progress.
 struct DueTopic<'a> {
@@ -137,7 +139,9 @@ fn size_limit<'a>(
         let at = (log.topic, log.partition);
         result = result.max(match LogSize::read(target.settings(), at, log.start..log.end)? {
             LogSize { bytes, .. } if bytes >= limit => SizeLimit::Reached,
-            LogSize { is_estimate: true, .. } => SizeLimit::Unknown,
+            LogSize { bytes, is_estimate: true } if bytes >= limit / ESTIMATE_MARGIN => {
+                SizeLimit::Unknown
+            }
             LogSize { .. } => return Ok(SizeLimit::NotReached),
         });
     }

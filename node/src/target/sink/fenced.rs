@@ -34,7 +34,7 @@ pub(crate) struct FencedSink {
     pub(crate) telemetry: ShardTelemetry,
     pub(crate) lease: Lease,
     pub(crate) kill: KillSwitch,
-    pub(in crate::target) origin: ProducerOrigin,
+    pub(crate) origin: ProducerOrigin,
     pub(crate) spare: SpareProducer,
 }
 

@@ -321,6 +321,13 @@ fn tombstone_that_is_written_while_the_node_is_down_is_noticed() {
 }
 
 #[test]
+fn one_record_after_the_last_of_an_at_least_once_task_is_not_taken_for_a_marker() {
+    let task = start_hourly("compared-unmarked", TABLE, "delivery: at_least_once");
+    task.kafka.send(&topic_of(&task), &[tombstone(2)]);
+    task.wait_for_cause("unexplained");
+}
+
+#[test]
 fn young_records_that_are_deleted_while_the_node_is_down_do_not_count_as_expired() {
     let mut task = start_hourly("compared-purged", TABLE, "");
     let topic = topic_of(&task);

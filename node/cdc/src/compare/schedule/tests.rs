@@ -323,6 +323,22 @@ fn requested_difference_keeps_the_remedy_and_makes_a_scheduled_comparison_due() 
 }
 
 #[test]
+fn truncate_outdates_a_difference_that_has_no_warning_yet_but_not_the_repeated_rows() {
+    let mut task = Task::new(&["a"]);
+    let coverage = RowCoverage::All { rows: 3, has_expired_records: false };
+    let agrees = TableFinding::Agrees { coverage, stray_records: None, repeated_rows: Some(0) };
+    task.compare(A, at(0), agrees);
+    task.apply(A, TableEvent::ComparisonBegun(Request(7), at(1)));
+    task.apply(A, TableEvent::ComparisonEnded(Request(7), at(1), DIFFERS));
+
+    task.apply(A, TableEvent::TruncatePassed(Some(tidewire_shared::Xid(9))));
+    task.states.note_observation();
+    assert_eq!(task.warnings(), []);
+    assert_eq!(task.due(at(2)), [A]);
+    assert_eq!(task.states.comparison(A).unwrap().repeated_rows, Some(0));
+}
+
+#[test]
 fn comparison_that_began_before_records_were_deleted_is_discarded() {
     let mut task = Task::new(&["a"]);
     task.states.apply(A, TableEvent::ComparisonBegun(Request(7), at(0)));

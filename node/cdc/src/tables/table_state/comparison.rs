@@ -40,7 +40,7 @@ impl TableStates {
     }
 
     /// Discards the results of the table's running comparisons. A scheduled one is repeated.
-    fn interrupt_comparisons(&mut self, table: TableOid) {
+    pub(super) fn interrupt_comparisons(&mut self, table: TableOid) {
         self.checks.remove(&table);
         if self.comparison(table).is_some() {
             self.edit_comparison(table, |state| {
@@ -292,11 +292,10 @@ impl TableStates {
     }
 
     /// Replaces a verdict that no longer describes the topic, and makes a comparison due.
-    pub(super) fn outdate_verdict(&mut self, table: TableOid) {
+    pub(super) fn outdate_verdict(&mut self, table: TableOid, reason: &str) {
         if self.verdict(table).is_some_and(|verdict| verdict.at_ms.is_some()) {
             self.edit_comparison(table, |state| {
-                state.verdict =
-                    Some(TopicVerdict::uncompared("not compared since its last warning"));
+                state.verdict = Some(TopicVerdict::uncompared(reason));
                 state.attempted_at_ms = None;
             });
         }

@@ -9,6 +9,8 @@ use tidewire_shared::{
 use super::TableStates;
 use super::comparison::note_all_rows;
 
+const UNCOMPARED: &str = "not compared since its last warning";
+
 impl TableStates {
     /// Adds a warning, and outdates the running comparisons that could remove it.
     ///
@@ -34,7 +36,7 @@ impl TableStates {
             self.outdate_comparisons(table);
         }
         if !self.differs(table) {
-            self.outdate_verdict(table);
+            self.outdate_verdict(table, UNCOMPARED);
         }
         let is_new = !self.has_drift(table, cause);
         let outdates_repair = self.repair_phase(table) != RepairPhase::Idle
@@ -242,7 +244,7 @@ impl TableStates {
             entry.has_unmasked_records &= !is_resolved(DriftCause::RuleChanged);
         });
         if could_differ && !self.may_differ(table) && self.differs(table) {
-            self.outdate_verdict(table);
+            self.outdate_verdict(table, UNCOMPARED);
         }
     }
 
