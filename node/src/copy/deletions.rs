@@ -91,7 +91,7 @@ impl TrimmedPartition<'_> {
     fn mapped_bytes(&self) -> u64 {
         let points = &self.mapped.map.points;
         let first = points.iter().find(|point| point.target >= self.start);
-        first.zip(points.last()).map_or(0, |(first, last)| last.bytes.saturating_sub(first.bytes))
+        first.zip(points.last()).map_or(0, |(first, last)| last.bytes.abs_diff(first.bytes))
     }
 
     /// Returns the offset of the first source record whose copy is gone, although it is too young
