@@ -173,8 +173,8 @@ impl CatalogMonitor {
     }
 
     /// Adds the tables whose topics have new signals. A signal is confirmed only once its effect
-    /// is durable, so that the next pipeline repeats one that this one could not commit. `view` must
-    /// reflect all earlier observations.
+    /// is durable, so that the next pipeline repeats one that this one could not commit. `view`
+    /// must reflect all earlier observations.
     fn add_signals(&mut self, observation: &mut CatalogObservation, view: &TrackerView) {
         let SourceMonitor { context, tables, .. } = &*self.monitor;
         let durable = tables.durable();
