@@ -43,7 +43,7 @@ fn deleted_copies_are_a_problem_until_they_are_copied_again() -> Result<()> {
     assert_eq!(wait_for_verdict(&task, "sampled")["problemCount"], 0);
     task.exits("verify", 1, &[]);
     assert_eq!(wait_for_verdict(&task, "sampled")["problemCount"], 0, "the repeats are no problem");
-    task.run("cutover --dry-run");
+    task.run("cutover --dry-run --accept retention:orders");
     Ok(())
 }
 

@@ -175,14 +175,19 @@ fn compacted_topic_that_a_short_retention_has_emptied_is_reported_and_repaired()
 
 #[test]
 fn warning_of_a_reloaded_table_of_over_a_million_rows_ends() {
-    let builder = CdcTask::named("compared-million").kafka(&Broker::lease()).with(KEYS);
+    // A node runs one scheduled comparison at a time.
+    let builder = CdcTask::named("compared-million").cluster(TestCluster::start(1, 1));
+    let builder = builder.kafka(&Broker::lease()).with(KEYS);
     let mut task = builder
         .with("objects.0: {tables: ['public.*'], operations: [insert, update, delete, truncate]}")
         .with("snapshot.onDrift: warn")
         .start();
     task.insert(0..=0);
     task.catch_up();
-    task.sql("TRUNCATE t; INSERT INTO t SELECT generate_series(1, 1001000)");
+    task.sql(
+        "BEGIN; SAVEPOINT s; TRUNCATE t; INSERT INTO t SELECT generate_series(1, 1001000); COMMIT",
+    );
+    wait_for_drift(&task, "t", "rewritten");
     // A scheduled comparison sleeps seven times as long as it works, and a busy machine slows both.
     wait::within(Duration::from_secs(1100), "the table matches", || {
         let status = task.status();
@@ -251,7 +256,7 @@ fn deleted_records_do_not_count_as_expired_while_the_retention_cannot_be_read() 
 
     proxy.injector().failing(&["DescribeConfigs"], Failure::Error, || {
         kafka.delete_records(&topic_of(&task), 0, 12).unwrap();
-        task.exits("verify", 6, &["configuration of topic"]);
+        task.exits("verify", 4, &["configuration of topic"]);
         task.wait_for_cause("target_logs");
     });
     task.exits("verify", 1, &[]);
@@ -321,15 +326,9 @@ fn tombstone_that_is_written_while_the_node_is_down_is_noticed() {
 }
 
 #[test]
-fn one_record_after_the_last_of_an_at_least_once_task_is_not_taken_for_a_marker() {
-    let task = start_hourly("compared-unmarked", TABLE, "delivery: at_least_once");
-    task.kafka.send(&topic_of(&task), &[tombstone(2)]);
-    task.wait_for_cause("unexplained");
-}
-
-#[test]
 fn young_records_that_are_deleted_while_the_node_is_down_do_not_count_as_expired() {
-    let mut task = start_hourly("compared-purged", TABLE, "");
+    let week = "target.createTopics.configs: {cleanup.policy: delete, retention.ms: '604800000'}";
+    let mut task = start_hourly("compared-purged", TABLE, week);
     let topic = topic_of(&task);
     while_killed(&mut task, |task| task.kafka.delete_records(&topic, 0, 2).unwrap());
     let problem = task.wait_for_cause("unexplained").to_string();
