@@ -28,8 +28,7 @@ fn keyed_methods() -> Vec<String> {
     for file in &files {
         for message in &file.message_type {
             if let Some(field) = message.field.iter().find(|field| field.name() == "request_id") {
-                assert_eq!(field.number(), 1, "{}", message.name());
-                keyed.push(format!(".{}.{}", file.package(), message.name()));
+                keyed.push((format!(".{}.{}", file.package(), message.name()), field.number()));
             }
         }
     }
@@ -38,7 +37,8 @@ fn keyed_methods() -> Vec<String> {
     for file in &files {
         for service in &file.service {
             for method in &service.method {
-                if keyed.iter().any(|name| name == method.input_type()) {
+                if let Some((name, number)) = keyed.iter().find(|it| it.0 == method.input_type()) {
+                    assert_eq!(*number, 1, "{name}");
                     paths.push(format!("/{}.{}/{}", file.package(), service.name(), method.name()));
                 }
             }
