@@ -192,7 +192,16 @@ impl ChangeDecoder {
                 let xid = open.transaction.xid;
                 self.tracker.observe(&included.streamed(xid, ChangeOperation::Truncate, &[]));
                 let has_deletes = cleared.contains(&oid);
-                self.tracker.note_truncate(oid, included.operations, xid, has_deletes);
+                // A flattened format has no record for a truncate.
+                let has_record = included.operations.truncate
+                    && self.options.set.rules.format().debezium.flatten.is_none()
+                    && !self.tracker.is_withheld(oid);
+                self.tracker.note_truncate(
+                    oid,
+                    included.operations,
+                    xid,
+                    has_deletes || has_record,
+                );
                 if truncate::needs_deletes(included, &self.options, self.tracker.tables())
                     && !has_deletes
                 {

@@ -108,15 +108,15 @@ impl TableTracker {
         self.observations.note_partition(table, partition, xid, &mut self.states);
     }
 
-    /// Records that transaction `xid` has truncated a table. `has_deletes` is whether deletes have
-    /// been written for that. The table gets a warning if the topic may keep rows, or if a running
-    /// snapshot or repair may write them again.
+    /// Records that transaction `xid` has truncated a table. `is_written` is whether the topic gets
+    /// deletes or a record for that. The table gets a warning if the topic may keep rows, or if a
+    /// running snapshot or repair may write them again.
     pub(crate) fn note_truncate(
         &mut self,
         table: TableOid,
         operations: Operations,
         xid: Xid,
-        has_deletes: bool,
+        is_written: bool,
     ) {
         self.rounds.discard(table);
         if self.states.is_folding(table) {
@@ -124,8 +124,7 @@ impl TableTracker {
         }
 
         let has_records = self.states.has_records(table);
-        let is_delivered =
-            (has_deletes || operations.truncate || !has_records) && !self.states.awaits_rows(table);
+        let is_delivered = (is_written || !has_records) && !self.states.awaits_rows(table);
         self.apply(table, TableEvent::TruncatePassed(is_delivered.then_some(xid)));
         if is_delivered {
             self.observations.note_truncate(table, xid);
