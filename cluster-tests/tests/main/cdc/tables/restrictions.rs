@@ -199,6 +199,8 @@ fn excluded_table_of_an_existing_publication_replaces_a_delivered_one() {
     let mut task = start("swapped-theirs", &schema, &lines);
     task.sql("DROP TABLE orders; ALTER TABLE tmp RENAME TO orders");
     until("the new table is delivered", || json_text(task.name()).contains(r#""note":"new""#));
+    // The status can be older than that record, and then lacks the warning that causes a repair.
+    until("the old row is deleted", || super::first_difference(&mut task, "orders").is_none());
     task.wait_for(|status| status["health"] == "healthy" && status["problemCount"] == 0);
     assert_topic_equals(&mut task, "orders");
 }
