@@ -43,7 +43,7 @@ fn deleted_copies_are_a_problem_until_they_are_copied_again() -> Result<()> {
     assert_eq!(wait_for_verdict(&task, "sampled")["problemCount"], 0);
     task.exits("verify", 1, &[]);
     assert_eq!(wait_for_verdict(&task, "sampled")["problemCount"], 0, "the repeats are no problem");
-    task.run("cutover --dry-run --accept retention:orders");
+    task.run("cutover --dry-run");
     Ok(())
 }
 
@@ -73,7 +73,7 @@ fn cutover_passes_after_old_records_of_transactions_have_expired_in_the_target()
 
     task.target.alter_topic_config("orders", &[("retention.ms", Some("604800000"))])?;
     task.target.delete_records("orders", 0, 45)?;
-    task.run("cutover --dry-run");
+    task.run("cutover --dry-run --accept retention:orders");
     Ok(())
 }
 

@@ -327,7 +327,8 @@ fn tombstone_that_is_written_while_the_node_is_down_is_noticed() {
 
 #[test]
 fn young_records_that_are_deleted_while_the_node_is_down_do_not_count_as_expired() {
-    let week = "target.createTopics.configs: {cleanup.policy: delete, retention.ms: '604800000'}";
+    let week = "target.createTopics: {enabled: true, partitions: 1, \
+                configs: {cleanup.policy: delete, retention.ms: '604800000'}}";
     let mut task = start_hourly("compared-purged", TABLE, week);
     let topic = topic_of(&task);
     while_killed(&mut task, |task| task.kafka.delete_records(&topic, 0, 2).unwrap());
