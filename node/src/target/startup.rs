@@ -201,7 +201,7 @@ impl TargetSide {
         .await?;
 
         if let Some(record) = &read.record {
-            self.logs.restore(&record.topics);
+            self.logs.restore(record);
         }
         let pins = read.record.iter().flat_map(|record| &record.topics);
         // A time of 0 means that the first offsets of the topic are unknown.

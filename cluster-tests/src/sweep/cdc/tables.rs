@@ -193,8 +193,8 @@ pub(super) fn tombstone_during_a_pause(run: &Run<'_>) -> Result<()> {
     fixture.insert(Some('r'))?;
     run.repeat(|| run.start(fixture.document("snapshot: {mode: initial, verifyInterval: 1h}")?))?;
     let has_verdict = |result: &str| {
-        let table = run.lane.cluster.task(run.name)?["tables"][0].take();
-        anyhow::Ok(table["verdict"]["result"] == result)
+        let status = run.lane.cluster.task(run.name)?;
+        anyhow::Ok(status["tables"][0]["verdict"]["result"] == result)
     };
     wait::until("the table matches", || has_verdict("matched"))?;
     run.task("pause --wait")?;

@@ -11,10 +11,11 @@ use tidewire_shared::{TopicId, WallTime, whole_millis};
 use super::SharedTargetLogs;
 
 impl SharedTargetLogs {
-    /// Adopts what the `pins` of a position record say about their topics.
-    pub(crate) fn restore(&self, pins: &[pb::TopicPin]) {
+    /// Adopts what the pins of a position `record` say about their topics.
+    pub(crate) fn restore(&self, record: &pb::PositionRecord) {
+        let created_at_ms = record.lineage.map_or(0, |lineage| lineage.task_created_at_ms);
         let mut logs = self.lock();
-        for pin in pins {
+        for pin in &record.topics {
             let signals = [
                 pin.is_truncated.then_some(LogSignal::Truncated),
                 pin.has_deleted_records.then_some(LogSignal::DeletedRecords),
@@ -22,7 +23,7 @@ impl SharedTargetLogs {
             ];
             let stored = StoredLog {
                 ends: pin.end_offsets.clone().into_iter().collect(),
-                retained: retained_log(pin),
+                retained: retained_log(pin, created_at_ms),
                 signals: signals.into_iter().flatten().collect(),
                 signaled_at: WallTime::from_millis(pin.signaled_at_ms),
             };
@@ -53,10 +54,11 @@ impl SharedTargetLogs {
 }
 
 /// Returns the records that the topic of `pin` must keep. Without a lookup, those are the ones that
-/// were written since the topic was pinned.
-fn retained_log(pin: &pb::TopicPin) -> RetainedLog {
+/// were written since the topic was pinned. A topic that the task has created has no first offsets,
+/// and is not older than the task.
+fn retained_log(pin: &pb::TopicPin, task_created_at_ms: i64) -> RetainedLog {
     let Some(retained) = &pin.retained else {
-        let since = WallTime::from_millis(pin.first_offsets_at_ms);
+        let since = WallTime::from_millis(pin.first_offsets_at_ms.max(task_created_at_ms));
         let offsets = pin.first_offsets.clone().into_iter().collect();
         return RetainedLog { retention: None, bounds: vec![RetainedOffsets { since, offsets }] };
     };
