@@ -54,7 +54,7 @@ pub(crate) use limits::SizeError;
 pub(crate) use neighbours::{in_use, other_topics, target_topic_rules};
 pub(crate) use node_contact::NodeContactMonitor;
 pub(crate) use observation::{wire_generation, wire_hint};
-pub(crate) use reconcile_loop::Reconciler;
+pub(crate) use reconcile_loop::ReconcileLoop;
 pub(crate) use session::{OpenError, SessionKey};
 pub(crate) use term::LeaderTerm;
 pub(crate) use verify::RemoteVerification;
@@ -90,7 +90,7 @@ pub(crate) struct LeaderHandle {
 }
 
 impl LeaderHandle {
-    /// Creates a handle with no term. The [`Reconciler`] starts one when this coordinator is
+    /// Creates a handle with no term. The [`ReconcileLoop`] starts one when this coordinator is
     /// elected.
     pub(crate) fn new(handle: RaftHandle, timing: LeaderTiming, vault: Vault) -> Self {
         Self {

@@ -28,7 +28,7 @@ use crate::leader::certificates::AuthorityFiles;
 use crate::leader::{
     ActivityReplicator, AuditLogger, CertificateRenewer, CopyComparer, DrillRunner,
     FailbackTranslator, IdleWalMonitor, IndicatorRecorder, LeaderHandle, NodeContactMonitor,
-    Reconciler,
+    ReconcileLoop,
 };
 use crate::raft::CoordinatorIdentity;
 use crate::raft::start::{FIRST_ID, RaftStores};
@@ -278,7 +278,7 @@ fn start_tasks(
             "coordinator-certificate",
             CertificateRenewer { leader: leader() }.run(authority),
         ),
-        supervisor.watch("reconcile", Reconciler { leader: leader() }.run()),
+        supervisor.watch("reconcile", ReconcileLoop { leader: leader() }.run()),
         supervisor.watch("node-contact", NodeContactMonitor { leader: leader() }.run()),
         supervisor.watch("idle-wal", IdleWalMonitor { leader: leader() }.run()),
         supervisor.watch("lost-slots", recover_lost_slots(leader())),

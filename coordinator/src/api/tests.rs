@@ -16,7 +16,7 @@ use super::context;
 use super::resource::connection;
 use super::task::control;
 use crate::TimingConfig;
-use crate::leader::{LeaderHandle, Reconciler, WorkError, other_topics, target_topic_rules};
+use crate::leader::{LeaderHandle, ReconcileLoop, WorkError, other_topics, target_topic_rules};
 use crate::raft::CoordinatorIdentity;
 use crate::raft::start::{FIRST_ID, RaftStores};
 use crate::vault::Vault;
@@ -36,7 +36,7 @@ async fn leader_at(directory: &Path, cluster_version: u32) -> LeaderHandle {
         .expect("started");
     tokio::spawn(handle.clone().maintain_membership("127.0.0.1:0".into(), cluster_version));
     let leader = LeaderHandle::new(handle, timing.timing(), Vault::default());
-    tokio::spawn(Reconciler { leader: leader.clone() }.run());
+    tokio::spawn(ReconcileLoop { leader: leader.clone() }.run());
     let elected = async {
         while context::with_term(&leader, |_| ()).is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -21,11 +21,11 @@ const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The loop that brings the nodes in line with the replicated state.
 #[derive(Clone)]
-pub(crate) struct Reconciler {
+pub(crate) struct ReconcileLoop {
     pub(crate) leader: LeaderHandle,
 }
 
-impl Reconciler {
+impl ReconcileLoop {
     /// Reconciles whenever this coordinator is the leader. Runs until dropped.
     pub(crate) async fn run(self) {
         let mut period = tokio::time::interval(MAX_ROUND_INTERVAL);

@@ -335,7 +335,7 @@ impl ConsumerGroup {
         if self.is_share { "share" } else { "consumer" }
     }
 
-    /// Returns a partition in which the group goes on reading the source, although its consumers
+    /// Returns a partition in which the group still reads the source, although its consumers
     /// have committed on the target, so that its offset there is stale. A group that has moved
     /// gets past the records that it has read on the source.
     #[must_use]

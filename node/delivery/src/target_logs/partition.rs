@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// The most gaps that are told apart. A further one extends the last, which then includes records
+/// The most gaps that a log stores. A further one extends the last, which then includes records
 /// of the shard, and so raises a signal.
 const MAX_GAPS: usize = 256;
 

@@ -38,7 +38,7 @@ const QUEUE_CAPACITY: usize = 64;
 /// How often a running comparison learns whether to pause, and its activity is reported.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a comparison that nobody has requested may wait for its task: while that is busy, and
+/// How long an automatic comparison may wait for its task: while that is busy, and
 /// while it has no pipeline. The comparisons of the node's other tasks wait meanwhile.
 const MAX_PAUSE: Duration = Duration::from_mins(10);
 const MAX_OUTAGE: Duration = Duration::from_secs(30);

@@ -19,7 +19,7 @@ pub(super) type RepairResult = Result<TableOutcomes<KeyFile>, Fault>;
 
 pub(super) enum ComparisonCall {
     Verify(VerifyOrder),
-    /// The comparison of a repair or a check, which stops once nobody waits for its result.
+    /// The comparison of a repair or a check, which stops once the receiver is dropped.
     Repair(ComparisonRequest, oneshot::Sender<RepairResult>),
 }
 
